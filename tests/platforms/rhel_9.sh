@@ -7,7 +7,8 @@ set -eu
 cd "$(dirname "$0")/../.."
 . server/package/debian.sh
 top=$PWD/build/rhel-9
-unit_tests="test_kv_store test_kv_store_errors test_kv_pages test_server_script test_server_resolve
+unit_tests="test_kv_store test_kv_store_errors test_kv_store_space test_kv_store_transactions
+test_kv_store_checksum test_kv_pages test_server_script test_server_resolve
 test_server_stream test_server_http_framing"
 
 # fetch DIRECTORY ARGUMENT...: each directory is resolved alone, because the recipes of these old

@@ -339,6 +339,15 @@ static void a_failed_load_keeps_the_old_state(void **state)
     fixture_deinit(&fixture);
 }
 
+static void every_error_has_its_text(void **state)
+{
+    (void)state;
+    for (int code = STORE_EWORK; code <= STORE_OK; code++) {
+        assert_null(strstr(store_strerror(code), "unknown"));
+    }
+    assert_non_null(strstr(store_strerror(-99), "unknown"));
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -347,6 +356,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(an_error_outlives_its_savepoint),
         cmocka_unit_test(a_failed_reader_finds_nothing_until_it_is_renewed),
         cmocka_unit_test(a_failed_load_keeps_the_old_state),
+        cmocka_unit_test(every_error_has_its_text),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -73,4 +73,14 @@ static inline struct slice text(const char *string)
     return slice_from_text(string);
 }
 
+static inline void put_text(struct fixture *fixture, const char *key, const char *value)
+{
+    struct store_txn txn;
+
+    store_write_begin(fixture->store, &txn);
+    store_put(&txn, STORE_KV, text(key), text(value));
+    check_ok(store_write_commit(&txn));
+    store_changes_free(&txn);
+}
+
 #endif

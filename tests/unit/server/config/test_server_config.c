@@ -9,7 +9,6 @@
 
 #include <cmocka.h>
 
-#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,90 +17,8 @@
 
 #include "kv/util/slice.h"
 #include "server/config/config_internal.h"
+#include "tests/unit/support/config_fixture.h"
 #include "tests/unit/support/unit.h"
-
-/* Maximum number of command-line arguments in a test case. */
-enum { ARGUMENTS_MAX = 32 };
-
-static char directory[64];
-
-static int make_directory(void **state)
-{
-    (void)state;
-    (void)snprintf(directory, sizeof(directory), "/tmp/test_server_config.XXXXXX");
-    log_level_set(LOG_ERROR); /* Hide the many warnings that these tests provoke. */
-    return mkdtemp(directory) == NULL ? -1 : 0;
-}
-
-static int remove_directory(void **state)
-{
-    char command[128];
-
-    (void)state;
-    (void)snprintf(command, sizeof(command), "rm -rf %s", directory);
-    return system(command);
-}
-
-static const char *file_path(const char *name)
-{
-    static char path[256];
-
-    (void)snprintf(path, sizeof(path), "%s/%s", directory, name);
-    return path;
-}
-
-static const char *write_file(const char *name, const char *text)
-{
-    const char *path = file_path(name);
-    FILE *file = fopen(path, "w");
-
-    assert_non_null(file);
-    assert_true(fputs(text, file) >= 0);
-    assert_int_equal(fclose(file), 0);
-    return path;
-}
-
-/* A configuration borrows its arguments for a reload. */
-struct arguments {
-    char words[1024];
-    char *argv[ARGUMENTS_MAX];
-};
-
-/* Loads the configuration from the space-separated `flags`, in which "@" stands for the test
- * directory. */
-static int load_into(struct arguments *kept, const char *flags, struct config **config,
-                     struct errmsg *err)
-{
-    char *words = kept->words;
-    char **argv = kept->argv;
-    char *rest = NULL;
-    int argc = 0;
-    size_t at = 0;
-
-    for (const char *c = flags; *c != '\0'; c++) {
-        if (*c == '@') {
-            at += (size_t)snprintf(words + at, sizeof(kept->words) - at, "%s", directory);
-        } else {
-            words[at++] = *c;
-        }
-    }
-    words[at] = '\0';
-    for (char *word = strtok_r(words, " ", &rest); word != NULL;
-         word = strtok_r(NULL, " ", &rest)) {
-        argv[argc++] = word;
-    }
-    err->text[0] = '\0';
-    return config_load(argc, argv, config, err);
-}
-
-static int load(const char *flags, struct config **config, struct errmsg *err)
-{
-    struct arguments arguments = {0};
-
-    return load_into(&arguments, flags, config, err);
-}
-
-#define BASE "\"data_dir\": \"/nowhere\", \"server\": true, \"bind_addr\": \"127.0.0.1\""
 
 /* Test cases that each give the contents of a configuration file. The file must load if `expected`
  * is NULL, and otherwise fail with an error that contains `expected`. */
@@ -779,146 +696,6 @@ static void test_real_files_of_three_generations_start_an_agent(void **state)
     }
 }
 
-static void test_tables_have_no_duplicate_keys_and_explain_unsupported_ones(void **state)
-{
-    const struct {
-        const struct config_key *keys;
-        size_t count;
-    } tables[] = {{config_keys, config_key_count},
-                  {config_service_keys, config_service_key_count},
-                  {config_check_keys, config_check_key_count}};
-
-    (void)state;
-    for (size_t t = 0; t < 3; t++) {
-        for (size_t i = 0; i < tables[t].count; i++) {
-            const struct config_key *key = &tables[t].keys[i];
-
-            assert_ptr_equal(config_key_find(tables[t].keys, tables[t].count, key->path), key);
-            assert_ptr_equal(config_key_nearest(tables[t].keys, tables[t].count, key->path), key);
-            assert_true((key->use == CONFIG_HONOURED) == (key->note == NULL));
-            assert_true(strlen(key->path) < CONFIG_PATH_BYTES_MAX);
-        }
-    }
-}
-
-static void test_rows_of_plain_keys_are_consistent(void **state)
-{
-    (void)state;
-    for (const struct config_key *key = config_keys; key < config_keys + config_key_count; key++) {
-        const struct config_field *field = &key->field;
-        const char *fault = NULL;
-
-        if (field->name == NULL) {
-            if (key->initial != 0 || key->initial_text != NULL || key->min != 0 || key->max != 0 ||
-                key->reported != NULL) {
-                fail_msg("%s: a default, a range and a reported name need FIELD", key->path);
-            }
-            continue;
-        }
-        const bool copied = strncmp(field->name, "reloadable.", 11) == 0;
-
-        if (key->use != CONFIG_HONOURED) {
-            fault = "a key with FIELD must be CONFIG_HONOURED";
-        } else if ((key->kind == CONFIG_BOOL) != (field->type == CONFIG_FIELD_BOOL)) {
-            fault = "the member has the wrong type";
-        } else if (key->kind == CONFIG_INT ? key->min >= key->max : key->max != 0) {
-            fault = "integers need a RANGE, and other keys cannot have one";
-        } else if (copied && (!key->reloads || key->kind == CONFIG_STRING)) {
-            fault = "a reloadable member needs .reloads, and cannot be a string";
-        }
-        if (fault != NULL) {
-            fail_msg("%s: %s", key->path, fault);
-        }
-    }
-}
-
-/* Loads a configuration in which the integer key `path` has the value `number`. */
-static int load_integer(const char *path, int64_t number, struct errmsg *err)
-{
-    struct config *config = NULL;
-    char text[512];
-
-    (void)snprintf(text, sizeof(text), "{" BASE ", \"%s\": %" PRId64 "}", path, number);
-    (void)write_file("case.json", text);
-    const int rc = load("-config-file @/case.json", &config, err);
-
-    config_free(config);
-    return rc;
-}
-
-/* A range that does not fit its member fails an assertion here, instead of in a user's agent. */
-static void test_plain_integers_are_accepted_exactly_within_their_range(void **state)
-{
-    struct errmsg err;
-
-    (void)state;
-    for (const struct config_key *key = config_keys; key < config_keys + config_key_count; key++) {
-        if (key->field.name == NULL || key->kind != CONFIG_INT) {
-            continue;
-        }
-        assert_int_equal(load_integer(key->path, key->min, &err), 0);
-        assert_int_equal(load_integer(key->path, key->max, &err), 0);
-        if (key->min > INT64_MIN) {
-            assert_int_equal(load_integer(key->path, key->min - 1, &err), -1);
-            assert_non_null(strstr(err.text, key->path));
-        }
-        if (key->max < INT64_MAX) {
-            assert_int_equal(load_integer(key->path, key->max + 1, &err), -1);
-            assert_non_null(strstr(err.text, key->path));
-        }
-    }
-}
-
-static void test_plain_durations_are_stored_and_reported_in_their_unit(void **state)
-{
-    json_t *debug = json_pack("{s:{}}", "Telemetry");
-    struct config *config = NULL;
-    struct errmsg err;
-
-    (void)state;
-    (void)write_file("case.json", "{" BASE ", \"session_ttl_min\": \"1.5ms\", \"retry_interval\": "
-                                  "\"2.0005s\", \"retry_interval_wan\": \"2000h\", \"dns_config\": "
-                                  "{\"node_ttl\": \"90.9s\"}}");
-    assert_int_equal(load("-config-file @/case.json", &config, &err), 0);
-    assert_int_equal(config->session_ttl_min_ns, 1500000);
-    assert_int_equal(config->retry_interval_ms, 2000);
-    assert_int_equal(config->wan.retry_interval_ms, UINT32_MAX);
-    assert_int_equal(config->dns.node_ttl_s, 90);
-    assert_int_equal(config_report(config, debug), 0);
-    assert_string_equal(json_string_value(json_object_get(debug, "SessionTTLMin")), "1.5ms");
-    assert_string_equal(json_string_value(json_object_get(debug, "RetryJoinIntervalLAN")), "2s");
-    assert_string_equal(json_string_value(json_object_get(debug, "DNSNodeTTL")), "1m30s");
-    assert_true(
-        json_is_true(json_object_get(json_object_get(debug, "Telemetry"), "FilterDefault")));
-    json_decref(debug);
-    config_free(config);
-}
-
-/* Regression test: the help text described the script check flags as having no effect, although
- * they were implemented. */
-static void test_every_flag_names_a_key_and_its_help_matches_its_support(void **state)
-{
-    static const char *const words[] = {
-        [CONFIG_IGNORED] = "No effect", [CONFIG_ALWAYS] = "Always", [CONFIG_REFUSED] = "Refused"};
-
-    (void)state;
-    for (size_t i = 0; i < config_flag_count; i++) {
-        const struct config_flag *flag = &config_flag_table[i];
-
-        if (flag->path == NULL) {
-            continue;
-        }
-        const struct config_key *key = config_key_find(config_keys, config_key_count, flag->path);
-
-        assert_non_null(key);
-        for (enum config_use use = CONFIG_IGNORED; use <= CONFIG_REFUSED; use++) {
-            if ((strncmp(flag->help, words[use], strlen(words[use])) == 0) != (key->use == use)) {
-                fail_msg("-%s: %s", flag->name, flag->help);
-            }
-        }
-    }
-}
-
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -929,16 +706,11 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_a_recursors_entry_may_list_several_addresses),
         cmocka_unit_test(test_a_zero_recursor_timeout_means_the_default),
         cmocka_unit_test(test_rates_are_unlimited_by_default),
-        cmocka_unit_test(test_rows_of_plain_keys_are_consistent),
-        cmocka_unit_test(test_plain_integers_are_accepted_exactly_within_their_range),
-        cmocka_unit_test(test_plain_durations_are_stored_and_reported_in_their_unit),
         cmocka_unit_test(test_dev_is_one_server_on_the_loopback),
         cmocka_unit_test(test_later_sources_win_and_lists_are_joined),
         cmocka_unit_test(test_a_node_name_is_trimmed_unless_that_renames_the_node),
         cmocka_unit_test(test_service_definition_keys_are_normalised),
         cmocka_unit_test(test_real_files_of_three_generations_start_an_agent),
-        cmocka_unit_test(test_tables_have_no_duplicate_keys_and_explain_unsupported_ones),
-        cmocka_unit_test(test_every_flag_names_a_key_and_its_help_matches_its_support),
     };
     return RUN_TESTS(argc, argv, tests, make_directory, remove_directory);
 }

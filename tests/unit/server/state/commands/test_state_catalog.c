@@ -1,104 +1,10 @@
-/* Tests writes to the catalog: which indexes and watches each change affects, which registrations
- * are rejected, and which sessions a change ends. */
+/* Tests writes to the catalog: which indexes and watches each change affects, and which
+ * registrations are rejected. */
 
-#include "tests/unit/support/state_fixture.h"
+#include "tests/unit/support/catalog_steps.h"
 
 #include "kv/catalog/catalog.h"
-#include "server/state/commands/catalog_register.h"
 #include "tests/unit/support/unit.h"
-
-#define ID1 "deadbeef-0000-4000-8000-00000000abc1"
-#define ID1_UPPER "DEADBEEF-0000-4000-8000-00000000ABC1"
-#define ID2 "deadbeef-0000-4000-8000-00000000abc2"
-
-static const struct session_stamp stamp = {.term = 1, .now_ms = 1000};
-
-/* --- table-driven registrations and deregistrations --- */
-
-struct step {
-    const char *name;
-    char op; /* '+' to register, '-' to deregister */
-    const char *node, *node_id, *address;
-    bool skip_node_update;
-    /* The service's ID and name. If both are NULL, the step has no service; "" gives it a service
-     * with that field empty. */
-    const char *service_id, *service;
-    const char *tag;
-    uint32_t port;
-    const char *check, *check_service, *status, *output;
-    /* The blocking-query indexes that the step must advance, one letter each. N, S and C are the
-     * indexes of the node, service and check tables. w and a are those of the services "web" and
-     * "api", and x is that of a service that has never existed. */
-    const char *moved;
-    const char *error; /* the expected error message, or NULL if the step must succeed */
-};
-
-static struct strings pack(struct buffer *buffer, size_t count, ...)
-{
-    va_list strings;
-
-    va_start(strings, count);
-    for (size_t i = 0; i < count; i++) {
-        strings_pack_add(buffer, text(va_arg(strings, const char *)));
-    }
-    va_end(strings);
-    return strings_from_packed(buffer_slice(buffer), (uint32_t)count);
-}
-
-static int step_register(struct store_txn *txn, uint64_t index, const struct step *step,
-                         struct buffer *ended, struct errmsg *err)
-{
-    struct buffer tags = {0}, check_bytes = {0}, checks = {0};
-    struct catalog_registration registration = {
-        .node = {.name = text(step->node),
-                 .id = text(step->node_id),
-                 .address = text(step->address),
-                 .datacenter = SLICE_LITERAL("dc1"),
-                 .tagged_addresses = STRINGS_NULL,
-                 .meta = STRINGS_NULL},
-        .skip_node_update = step->skip_node_update,
-        .has_service = step->service_id != NULL || step->service != NULL,
-    };
-
-    if (registration.has_service) {
-        registration.service = (struct catalog_service){.id = text(step->service_id),
-                                                        .name = text(step->service),
-                                                        .port = step->port,
-                                                        .weight_passing = 1,
-                                                        .weight_warning = 1,
-                                                        .meta = STRINGS_NULL,
-                                                        .tagged_addresses = STRINGS_NULL};
-        if (step->tag != NULL) {
-            registration.service.tags = pack(&tags, 1, step->tag);
-        }
-    }
-    if (step->check != NULL) {
-        const struct catalog_check check = {.id = text(step->check),
-                                            .service_id = text(step->check_service),
-                                            .status = text(step->status),
-                                            .output = text(step->output)};
-        catalog_check_encode(&check_bytes, &check);
-        buffer_put_string(&checks, buffer_slice(&check_bytes));
-        registration.check_count = 1;
-        registration.checks = buffer_slice(&checks);
-    }
-    const int rc = catalog_register(txn, index, stamp, &registration, ended, err);
-    buffer_deinit(&tags);
-    buffer_deinit(&check_bytes);
-    buffer_deinit(&checks);
-    return rc;
-}
-
-static int step_do(struct store_txn *txn, uint64_t index, const struct step *step,
-                   struct buffer *ended, struct errmsg *err)
-{
-    if (step->op == '+') {
-        return step_register(txn, index, step, ended, err);
-    }
-    catalog_deregister(txn, index, stamp, text(step->node), text(step->service_id),
-                       text(step->check), ended);
-    return 0;
-}
 
 /* Writes to `out` the letters (see step.moved) of the catalog indexes that equal `index`. */
 static void moved_by(struct store_txn *txn, uint64_t index, char out[8])
@@ -152,8 +58,6 @@ static void steps_run(const struct step *steps, size_t count)
     fixture_commit(&fixture);
     fixture_close(&fixture);
 }
-
-#define N1 .node = "n1", .address = "10.0.0.1"
 
 /* The expected results were recorded from Consul 1.8.7. A comment marks each row where Proconsul
  * differs. */
@@ -304,27 +208,6 @@ static void test_refused_registrations_change_nothing(void **state)
 
     (void)state;
     steps_run(steps, sizeof(steps) / sizeof(steps[0]));
-}
-
-/* --- individual properties --- */
-
-static void do_step(struct fixture *fixture, uint64_t index, const struct step *step)
-{
-    struct buffer ended = {0};
-    struct errmsg err = {""};
-    const int rc = step_do(&fixture->txn, index, step, &ended, &err);
-
-    if (rc != 0) {
-        fail_msg("%d %s", rc, err.text);
-    }
-    buffer_deinit(&ended);
-}
-
-static void assert_slice(struct slice actual, const char *expected)
-{
-    if (!slice_equal(actual, text(expected))) {
-        fail_msg("'%.*s', not '%s'", (int)actual.size, actual.data, expected);
-    }
 }
 
 static void test_service_metadata_is_checked(void **state)
@@ -604,8 +487,6 @@ static void test_a_renamed_node_keeps_its_create_index_and_loses_its_services(vo
     fixture_close(&fixture);
 }
 
-/* --- watch notifications --- */
-
 static bool noted(const struct store_txn *txn, enum store_topic topic, const char *key)
 {
     struct reader it = store_changes_begin(txn);
@@ -677,224 +558,6 @@ static void test_changes_notify_the_right_watches(void **state)
     fixture_close(&fixture);
 }
 
-/* --- sessions --- */
-
-static void test_sessions_end_with_what_they_depend_on(void **state)
-{
-    static const struct {
-        struct step step;
-        /* the expected reason for the end of the session, or NULL if the session must survive the
-         * step */
-        const char *cause;
-    } cases[] = {
-        {{"other check", '+', N1, .check = "other", .status = "critical"}, NULL},
-        {{"warning", '+', N1, .check = "C", .status = "warning"}, NULL},
-        {{"critical", '+', N1, .check = "C", .status = "critical"}, "check 'C' critical"},
-        {{"check removed", '-', .node = "N1", .check = "C"}, "check 'c' removed"},
-        {{"service removed", '-', .node = "n1", .service_id = "W1"},
-         "check 's' removed with its service"},
-        {{"node removed", '-', .node = "n1"}, "node 'n1' removed"},
-        {{"node moved", '+', N1}, NULL},
-        {{"other node removed", '-', .node = "n2"}, NULL},
-        {{"node renamed", '+', .node = "n7", .node_id = ID1, .address = "1.1.1.1"},
-         "node 'n1' removed"},
-    };
-
-    (void)state;
-    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        struct fixture fixture;
-        struct buffer checks = {0}, ended = {0};
-        struct errmsg err = {""};
-        struct session session = {.id = {{7}},
-                                  .node = SLICE_LITERAL("N1"),
-                                  .service_checks = STRINGS_NULL,
-                                  .checks = STRINGS_NULL};
-        struct uuid id;
-        struct slice cause = SLICE_EMPTY;
-
-        fixture_open(&fixture);
-        fixture_begin(&fixture);
-        do_step(&fixture, 1,
-                &(struct step){"", '+', N1, .node_id = ID1, .service = "w1", .check = "c",
-                               .status = "passing"});
-        do_step(&fixture, 2,
-                &(struct step){"", '+', N1, .node_id = ID1, .check = "s", .check_service = "w1",
-                               .status = "passing"});
-        do_step(&fixture, 3, &(struct step){"", '+', .node = "n2", .address = "1.1.1.1"});
-        session.node_checks = pack(&checks, 2, "c", "s");
-        assert_int_equal(session_create(&fixture.txn, 4, &session, &err), 0);
-        assert_int_equal(step_do(&fixture.txn, 5, &cases[i].step, &ended, &err), 0);
-
-        struct reader it = reader_from(buffer_slice(&ended));
-        const bool over = catalog_ended_next(&it, &id, &cause);
-        if (over != (cases[i].cause != NULL) ||
-            (over && !slice_equal(cause, text(cases[i].cause)))) {
-            fail_msg("%s: '%.*s'", cases[i].step.name, (int)cause.size, cause.data);
-        }
-        /* The list of ended sessions must have no further entry, so no session is reported
-         * twice. */
-        assert_true(reader_done(&it));
-        assert_int_equal(session_find(&fixture.txn, &session.id, &session), !over);
-        buffer_deinit(&checks);
-        buffer_deinit(&ended);
-        fixture_commit(&fixture);
-        fixture_close(&fixture);
-    }
-}
-
-static void make_session(struct fixture *fixture, uint8_t id, const char *node, const char *check)
-{
-    struct buffer checks = {0};
-    struct errmsg err = {""};
-    const struct session session = {.id = {{id}},
-                                    .node = text(node),
-                                    .node_checks = pack(&checks, 1, check),
-                                    .service_checks = STRINGS_NULL,
-                                    .checks = STRINGS_NULL};
-
-    assert_int_equal(session_create(&fixture->txn, 3, &session, &err), 0);
-    buffer_deinit(&checks);
-}
-
-static void expect_ended(struct reader *it, uint8_t expected_id, const char *expected_cause)
-{
-    struct uuid id;
-    struct slice cause;
-
-    assert_true(catalog_ended_next(it, &id, &cause));
-    assert_int_equal(id.bytes[0], expected_id);
-    assert_slice(cause, expected_cause);
-}
-
-/* Removing several checks at once must scan the node's sessions only once, so the dependent
- * sessions end in the order of their IDs, not that of their checks. Each must name its own check as
- * the cause, and sessions on other nodes must not end. Regression test: a command scanned the
- * sessions once per check, which took ten seconds for 255 checks and 10,000 sessions. */
-static void test_sessions_are_scanned_once_for_all_checks(void **state)
-{
-    struct fixture fixture;
-    struct buffer ended = {0};
-
-    (void)state;
-    fixture_open(&fixture);
-    fixture_begin(&fixture);
-    do_step(&fixture, 1,
-            &(struct step){"", '+', N1, .node_id = ID1, .service = "w1", .check = "a",
-                           .check_service = "w1", .status = "passing"});
-    do_step(&fixture, 1,
-            &(struct step){"", '+', N1, .node_id = ID1, .check = "b", .check_service = "w1",
-                           .status = "passing"});
-    do_step(&fixture, 2, &(struct step){"", '+', N1, .node_id = ID1, .check = "c", .status = "x"});
-    do_step(&fixture, 2,
-            &(struct step){"", '+', .node = "n2", .address = "a", .check = "c", .status = "x"});
-    make_session(&fixture, 1, "n1", "B");
-    make_session(&fixture, 2, "n1", "a");
-    make_session(&fixture, 3, "n1", "c");
-    make_session(&fixture, 4, "n2", "c");
-    const struct step leaves = {"", '-', .node = "n1", .service_id = "w1"};
-    assert_int_equal(step_do(&fixture.txn, 4, &leaves, &ended, NULL), 0);
-    const struct step renamed = {"", '+', .node = "n2", .node_id = ID1, .address = "1.1.1.1"};
-    assert_int_equal(step_do(&fixture.txn, 5, &renamed, &ended, NULL), 0);
-    struct reader it = reader_from(buffer_slice(&ended));
-    expect_ended(&it, 1, "check 'b' removed with its service");
-    expect_ended(&it, 2, "check 'a' removed with its service");
-    expect_ended(&it, 3, "node 'n1' removed");
-    assert_true(reader_done(&it));
-    buffer_deinit(&ended);
-    fixture_commit(&fixture);
-    fixture_close(&fixture);
-}
-
-static void test_sessions_need_existing_and_non_critical_checks(void **state)
-{
-    static const struct {
-        const char *node, *check;
-        int rc;
-    } cases[] = {
-        {"nn", "c", SESSION_ENODE},
-        {"N1", "nope", SESSION_ECHECK},
-        {"N1", "bad", SESSION_ECHECK},
-        {"N1", "C", 0},
-    };
-    struct fixture fixture;
-
-    (void)state;
-    fixture_open(&fixture);
-    fixture_begin(&fixture);
-    do_step(&fixture, 1, &(struct step){"", '+', N1, .check = "c", .status = "passing"});
-    do_step(&fixture, 2, &(struct step){"", '+', N1, .check = "bad", .status = "critical"});
-    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        struct buffer checks = {0};
-        struct errmsg err = {""};
-        struct session session = {.id = {{9}},
-                                  .node = text(cases[i].node),
-                                  .service_checks = STRINGS_NULL,
-                                  .checks = STRINGS_NULL};
-
-        session.node_checks = pack(&checks, 1, cases[i].check);
-        assert_int_equal(session_create(&fixture.txn, 3, &session, &err), cases[i].rc);
-        buffer_deinit(&checks);
-    }
-    fixture_commit(&fixture);
-    fixture_close(&fixture);
-}
-
-/* --- encoding --- */
-
-static void test_equal_maps_have_equal_bytes(void **state)
-{
-    struct buffer packed[2] = {{0}, {0}}, bytes[2] = {{0}, {0}};
-    struct catalog_node nodes[2] = {{.name = SLICE_LITERAL("n")}, {.name = SLICE_LITERAL("n")}};
-    struct catalog_node decoded;
-    struct slice string;
-
-    (void)state;
-    nodes[0].meta = pack(&packed[0], 6, "b", "old", "a", "1", "b", "2");
-    nodes[1].meta = pack(&packed[1], 4, "a", "1", "b", "2");
-    catalog_node_encode(&bytes[0], &nodes[0]);
-    catalog_node_encode(&bytes[1], &nodes[1]);
-    assert_true(slice_equal(buffer_slice(&bytes[0]), buffer_slice(&bytes[1])));
-    assert_true(catalog_node_decode(buffer_slice(&bytes[0]), &decoded));
-    assert_int_equal(decoded.meta.count, 4);
-    struct reader it = strings_begin(decoded.meta);
-    assert_true(strings_next(&it, &string));
-    assert_slice(string, "a");
-    for (size_t i = 0; i < 2; i++) {
-        buffer_deinit(&packed[i]);
-        buffer_deinit(&bytes[i]);
-    }
-}
-
-static void test_truncated_records_do_not_decode(void **state)
-{
-    struct buffer bytes = {0}, tags = {0}, triples = {0};
-    struct catalog_service service = {.id = SLICE_LITERAL("i"),
-                                      .name = SLICE_LITERAL("n"),
-                                      .port = 5432,
-                                      .enable_tag_override = true,
-                                      .meta = STRINGS_NULL,
-                                      .extra = SLICE_LITERAL("{}")};
-    struct catalog_service decoded;
-
-    (void)state;
-    service.tags = pack(&tags, 2, "x", "y");
-    service.tagged_addresses = pack(&triples, 3, "lan", "10.0.0.1", "80");
-    catalog_service_encode(&bytes, &service);
-    for (size_t size = 0; size < bytes.size; size++) {
-        assert_false(catalog_service_decode(slice_from(bytes.data, size), &decoded));
-    }
-    assert_true(catalog_service_decode(buffer_slice(&bytes), &decoded));
-    assert_int_equal(decoded.port, 5432);
-    assert_true(decoded.enable_tag_override);
-    assert_true(decoded.meta.null);
-    assert_int_equal(decoded.tags.count, 2);
-    buffer_put_u8(&bytes, 0);
-    assert_false(catalog_service_decode(buffer_slice(&bytes), &decoded));
-    buffer_deinit(&bytes);
-    buffer_deinit(&tags);
-    buffer_deinit(&triples);
-}
-
 static uint64_t check_index(struct store_txn *txn, const char *id)
 {
     struct catalog_check check;
@@ -948,11 +611,6 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_checks_take_name_and_tags_when_they_are_registered),
         cmocka_unit_test(test_a_renamed_node_keeps_its_create_index_and_loses_its_services),
         cmocka_unit_test(test_changes_notify_the_right_watches),
-        cmocka_unit_test(test_sessions_end_with_what_they_depend_on),
-        cmocka_unit_test(test_sessions_are_scanned_once_for_all_checks),
-        cmocka_unit_test(test_sessions_need_existing_and_non_critical_checks),
-        cmocka_unit_test(test_equal_maps_have_equal_bytes),
-        cmocka_unit_test(test_truncated_records_do_not_decode),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

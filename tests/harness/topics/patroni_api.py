@@ -2,28 +2,37 @@
 import contextlib
 import json
 import socket
+import ssl
 import threading
+from collections.abc import Callable
 
 
 class Port:
     """A listening port that counts its connections and records the paths of HTTP requests.
-    `respond` receives a path, and returns the status and the body. `tls` is an SSLContext."""
+    `respond` receives a path, and returns the status and the body."""
 
-    def __init__(self, address, respond=lambda path: (400, None), tls=None, port=0):
+    def __init__(
+        self,
+        address: str,
+        respond: Callable[[str], tuple[int, object]] = lambda path: (400, None),
+        tls: ssl.SSLContext | None = None,
+        port: int = 0,
+    ) -> None:
         self.respond, self.tls = respond, tls
-        self.connections, self.paths = 0, []
+        self.connections = 0
+        self.paths: list[str] = []
         self.socket = socket.create_server((address, port), backlog=128)
         self.number = self.socket.getsockname()[1]
         threading.Thread(target=self.serve, daemon=True).start()
 
-    def serve(self):
+    def serve(self) -> None:
         with contextlib.suppress(OSError):
             while True:
                 connection = self.socket.accept()[0]
                 self.connections += 1
                 threading.Thread(target=self.handle, args=[connection], daemon=True).start()
 
-    def handle(self, connection):
+    def handle(self, connection: socket.socket) -> None:
         with contextlib.suppress(OSError):
             if self.tls:
                 connection = self.tls.wrap_socket(connection, server_side=True)
@@ -34,7 +43,7 @@ class Port:
                 self.paths.append(path)
         connection.close()
 
-    def close(self):
+    def close(self) -> None:
         with contextlib.suppress(OSError):
             self.socket.shutdown(socket.SHUT_RDWR)
         self.socket.close()

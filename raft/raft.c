@@ -467,6 +467,7 @@ static int raft_event_check(const struct raft *raft, const struct raft_event *ev
     case RAFT_EVENT_READ:
         return raft->waiting_count < RAFT_READS_MAX ? RAFT_OK : RAFT_EBUSY;
     case RAFT_EVENT_PEER_LOST:
+    case RAFT_EVENT_PEER_UP:
         return RAFT_OK;
     case RAFT_EVENT_TRANSFER:
         return raft_transfer_check(raft, event);
@@ -577,6 +578,11 @@ static void raft_handle(struct raft *raft, const struct raft_event *event)
         raft_peer_lost(raft, event->peer);
         raft_leader_lost(raft, event->peer);
         raft_report_lost(raft, event->peer);
+        break;
+    case RAFT_EVENT_PEER_UP:
+        if (raft->role == RAFT_LEADER) {
+            raft->broadcast_due = true;
+        }
         break;
     case RAFT_EVENT_TRANSFER:
         raft_transfer(raft, event);

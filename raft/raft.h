@@ -176,7 +176,7 @@ struct raft_message {
      * Leases and ReadIndex rely on this (raft_read.c). An append request with round 0 and no
      * entries only announces the commit index, and gets no response.
      * A refused pre-vote echoes a round only if the candidate is the sender's former leader, and
-     * the sender's disk is the only obstacle. Version 1.0.0 neither sets nor reads it there. */
+     * the sender's disk is the only obstacle. */
     uint64_t round;
     /* Responses: the vote was granted, or the append request matched the log. */
     bool granted;
@@ -253,6 +253,9 @@ enum raft_event_type {
      * cancels the early election. The caller must therefore deliver the messages already received
      * on the connection before this event. Repeated or mistaken events are harmless. */
     RAFT_EVENT_PEER_LOST,
+    /* A connection to `peer` has been established. A leader sends its heartbeats at once, so that a
+     * server that has restarted need not wait for the next ones. The caller may omit this event. */
+    RAFT_EVENT_PEER_UP,
     /* Transfers leadership to the voter `peer`. If `peer` is 0, the core chooses among the voters
      * that respond, need no snapshot and are not in `avoid`. It prefers the longest log, and then
      * the most recent response.

@@ -148,6 +148,12 @@ static void consensus_on_peer_up(void *context, raft_id id)
     if (id == consensus->leader) {
         consensus_read_recheck(consensus);
     }
+    if (consensus->role == RAFT_LEADER && !consensus->stopping) {
+        const struct raft_event event = {
+            .type = RAFT_EVENT_PEER_UP, .now_ms = consensus_clock_ms(consensus), .peer = id};
+
+        (void)consensus_step(consensus, &event);
+    }
     consensus_wake(consensus);
 }
 

@@ -560,6 +560,22 @@ static void test_follower_that_owes_a_response_gets_a_heartbeat_after_entries(vo
     core_deinit(&core);
 }
 
+static void only_a_leader_greets_a_new_connection_with_a_heartbeat(void **state)
+{
+    struct core core;
+
+    (void)state;
+    core_init_leader(&core, &three);
+    core_step(&core, &(struct raft_event){.type = RAFT_EVENT_PEER_UP, .peer = 2});
+    assert_int_not_equal(core_sent(&core, RAFT_APPEND_REQUEST, 2)->round, 0);
+    core_deinit(&core);
+
+    core_init(&core, &three);
+    core_step(&core, &(struct raft_event){.type = RAFT_EVENT_PEER_UP, .peer = 2});
+    assert_int_equal(core.update.message_count, 0);
+    core_deinit(&core);
+}
+
 /* The follower may return with an older disk. */
 static void acknowledgements_end_with_their_connection(void **state)
 {
@@ -615,6 +631,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_malformed_configuration_is_refused),
         cmocka_unit_test(test_small_requests_fill_the_window_by_size),
         cmocka_unit_test(test_follower_that_owes_a_response_gets_a_heartbeat_after_entries),
+        cmocka_unit_test(only_a_leader_greets_a_new_connection_with_a_heartbeat),
         cmocka_unit_test(acknowledgements_end_with_their_connection),
     };
 

@@ -201,7 +201,13 @@ static int snapshot_writer_table(struct snapshot_writer *writer, enum store_tabl
 static int snapshot_writer_content(struct snapshot_writer *writer)
 {
     struct buffer bytes = {0};
+    struct store_usage usage;
 
+    /* realloc can copy under the heap's lock, which would stop the event loop. The file is smaller
+     * than the store's pages, and the unused rest of the buffer takes no memory. A failure shows in
+     * snapshot_writer_put. */
+    store_usage(writer->txn.store, &usage);
+    (void)buffer_reserve(&writer->content, usage.used_bytes);
     snapshot_header_encode(&writer->dir->crc32c, &writer->meta, &bytes);
     int rc = snapshot_writer_put(writer, &bytes);
     /* STORE_META is not replicated. */

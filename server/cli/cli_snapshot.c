@@ -174,15 +174,14 @@ static int save_verify(int fd, const char *path)
     struct errmsg err = {""};
     int status = 1;
 
-    if (fsync(fd) != 0) {
-        return file_fail("writing", path, errno);
-    }
+    /* The disk can write the file while it is verified. fsync reports any error. */
+    (void)sync_file_range(fd, 0, 0, SYNC_FILE_RANGE_WRITE);
     const int rc = file_unpack(fd, &import, &archive, &err);
 
     /* A host may keep its version for years after the servers' upgrade. Its backups must go on. */
     if (rc != SNAPSHOT_OK && rc != SNAPSHOT_ELEVEL) {
         cli_fprintf(stderr, "Error verifying snapshot: %s\n", err.text);
-    } else if (rename(save_name, path) != 0) {
+    } else if (fsync(fd) != 0 || rename(save_name, path) != 0) {
         status = file_fail("writing", path, errno);
     } else if (rc == SNAPSHOT_ELEVEL) {
         cli_printf("Saved snapshot and verified its checksums\n");

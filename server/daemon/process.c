@@ -47,9 +47,9 @@ enum {
     /* process_trim leaves this much at the top of the heap, which is enough for a health check. */
     PROCESS_SPARE_BYTES = 1 << 15,
     /* The most free heap that process_trim returns on the event loop. That takes a few
-     * milliseconds. A worker returns more, in pieces of the second size. */
+     * milliseconds. A worker returns more, in chunks of the second size. */
     PROCESS_TRIM_BYTES_MAX = 32 << 20,
-    PROCESS_PIECE_BYTES = 256 << 10,
+    PROCESS_CHUNK_BYTES = 256 << 10,
     /* Number of malloc arenas. malloc_trim shrinks only the first one. */
     PROCESS_ARENAS_MAX = 1,
     /* An open file limit below this value causes a warning. It is too low for the permitted number
@@ -92,26 +92,26 @@ static struct {
 } process_trimmer;
 
 /* malloc_trim holds the heap's lock while the kernel frees the pages, so on any thread it would
- * stop the event loop. This function first takes the free memory in pieces, and drops their pages
+ * stop the event loop. This function first takes the free memory in chunks, and drops their pages
  * without that lock. Little is then left for malloc_trim. */
 static void process_on_trim(uv_work_t *request)
 {
     const size_t page = (size_t)sysconf(_SC_PAGESIZE);
-    void **last = NULL; /* Each piece begins with a pointer to the previous one. */
+    void **last = NULL; /* Each chunk begins with a pointer to the previous one. */
 
     (void)request;
-    for (size_t i = 0; i < process_trimmer.free_bytes / PROCESS_PIECE_BYTES; i++) {
-        void **piece = malloc(PROCESS_PIECE_BYTES);
+    for (size_t i = 0; i < process_trimmer.free_bytes / PROCESS_CHUNK_BYTES; i++) {
+        void **chunk = malloc(PROCESS_CHUNK_BYTES);
 
-        if (piece == NULL) {
+        if (chunk == NULL) {
             break;
         }
-        *piece = last;
-        last = piece;
-        /* Only whole pages after the pointer belong to the piece alone. */
-        const size_t skipped = page - (uintptr_t)(piece + 1) % page + sizeof(*piece);
+        *chunk = last;
+        last = chunk;
+        /* Only whole pages after the pointer belong to the chunk alone. */
+        const size_t skipped = page - (uintptr_t)(chunk + 1) % page + sizeof(*chunk);
 
-        (void)madvise((char *)piece + skipped, (PROCESS_PIECE_BYTES - skipped) / page * page,
+        (void)madvise((char *)chunk + skipped, (PROCESS_CHUNK_BYTES - skipped) / page * page,
                       MADV_DONTNEED);
     }
     while (last != NULL) {

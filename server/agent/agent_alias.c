@@ -180,7 +180,7 @@ static void alias_on_done(void *context, const char *failure)
 
     if (check != NULL) {
         assert(check->magic == AGENT_CHECK_MAGIC);
-        check->alias_fetch = NULL;
+        agent_alias_forget(check);
         if (failure != NULL) {
             log_write(LOG_ERROR, "agent",
                       "failed to evaluate an alias check: check=%s error=\"%s\"", check->id,
@@ -202,6 +202,7 @@ void agent_alias_forget(struct agent_check *check)
         /* The catalog read still completes, and alias_on_done() then frees its state. */
         check->alias_fetch->check = NULL;
         check->alias_fetch = NULL;
+        check->agent->alias_reads--;
     }
 }
 
@@ -236,6 +237,7 @@ void agent_alias_evaluate(struct agent_check *check)
     fetch->check = check;
     fetch->summary.status = PROBE_PASSING;
     check->alias_fetch = fetch;
+    check->agent->alias_reads++;
     /* Allow a stale read, which works without a Raft leader. An alias check lags anyway, and the
      * lack of a leader says nothing about the health of the aliased service. */
     catalog->fetch(catalog->context, alias_node(check), true, &reader);

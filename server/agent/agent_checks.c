@@ -475,7 +475,11 @@ static bool agent_check_may_start(const struct agent_check *check)
 {
     struct agent *agent = check->agent;
     const unsigned allowances = check->essential && !check->from_config ? 2 : 1;
+    const bool reads_node = check->type == AGENT_CHECK_ALIAS && !check->alias_runs;
 
+    if (reads_node && agent->alias_reads >= AGENT_ALIAS_READS_MAX) {
+        return false;
+    }
     if (agent->starts_ms != uv_now(agent->loop)) {
         agent->starts_ms = uv_now(agent->loop);
         agent->starts = 0;
@@ -483,8 +487,7 @@ static bool agent_check_may_start(const struct agent_check *check)
     if (agent->starts >= allowances * AGENT_STARTS_MAX) {
         return false;
     }
-    agent->starts +=
-        check->type == AGENT_CHECK_ALIAS && !check->alias_runs ? AGENT_ALIAS_STARTS : 1;
+    agent->starts += reads_node ? AGENT_ALIAS_STARTS : 1;
     return true;
 }
 

@@ -55,6 +55,8 @@ enum {
      * for the next, so that they cannot delay the requests that the agent relays. */
     AGENT_STARTS_MAX = 32,
     AGENT_ALIAS_STARTS = 8, /* An alias counts as this many, because it reads a whole node. */
+    /* Aliases that read the catalog at once. More would starve the agent's other calls. */
+    AGENT_ALIAS_READS_MAX = 16,
     /* Maximum number of blocking queries for services or events that one iteration serves. */
     AGENT_WAKES_MAX = 64,
     AGENT_DEREGISTER_MS_MIN = 60 * 1000,
@@ -277,6 +279,7 @@ struct agent {
     struct agent_tls_work *tls_work; /* the job that is loading the CA certificates, or NULL */
     bool tls_ready;     /* Loading the CA certificates has finished. If it failed, `tls` is NULL. */
     size_t alias_count; /* number of running alias checks that read the agent's own checks */
+    size_t alias_reads; /* number of checks that have an alias_fetch */
     /* How much of AGENT_STARTS_MAX the checks have used at the event loop's time `starts_ms`. */
     unsigned starts;
     uint64_t starts_ms;

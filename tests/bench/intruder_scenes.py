@@ -4,6 +4,7 @@ A scene stores what it needs with its own token, and then repeats its requests. 
 the later scenes. A transaction that ends with a failing operation is rolled back, so it can be
 repeated without storing the records again."""
 import base64
+import concurrent.futures
 import contextlib
 import functools
 import http.client
@@ -99,12 +100,19 @@ def registration(name, checks):
     return ("PUT", "/v1/agent/service/register", {"Name": "other", "ID": name, "Checks": checks})
 
 
-def change_agent(stage, token, method, path, body=None):
-    """The change takes effect at once, although its response waits for the catalog and the disk."""
-    with contextlib.closing(Connection(*stage.db.endpoint(), timeout=0.1)) as connection:
-        with contextlib.suppress(OSError):
+def change_agent(stage, token, requests):
+    """Sends the requests together. A change takes effect at once, although its response waits for
+    the catalog and the disk, which can take a minute."""
+
+    def send(request):
+        method, path, body = request
+        with contextlib.closing(Connection(*stage.db.endpoint(), timeout=5)) as connection:
             connection.request(method, path, body and json.dumps(body), {"X-Consul-Token": token})
-            connection.getresponse()
+            with contextlib.suppress(TimeoutError):
+                connection.getresponse()
+
+    with concurrent.futures.ThreadPoolExecutor(len(requests)) as pool:
+        list(pool.map(send, requests))
 
 
 def instance_names(stage):
@@ -113,8 +121,8 @@ def instance_names(stage):
 
 def register(check, stage, token):
     """Fills the agent with 15,000 checks, in 75 instances."""
-    for name in instance_names(stage):
-        change_agent(stage, token, *registration(name, [check(stage)] * 200))
+    checks = [check(stage)] * 200
+    change_agent(stage, token, [registration(name, checks) for name in instance_names(stage)])
 
 
 def ttl_check(_):
@@ -130,15 +138,10 @@ def http_check(stage):
 
 
 def deregister(stage, token):
-    """Repeats itself, because a busy agent may not have read a request before its reset."""
-
-    def is_done():
-        left = stage.db.get_json("/v1/agent/services", token=token).keys() & instance_names(stage)
-        for name in left:
-            change_agent(stage, token, "PUT", "/v1/agent/service/deregister/" + name)
-        return not left
-
-    wait_for("the deregistrations", is_done, 120)
+    paths = ["/v1/agent/service/deregister/" + name for name in instance_names(stage)]
+    change_agent(stage, token, [("PUT", path, None) for path in paths])
+    listing = functools.partial(stage.db.get_json, "/v1/agent/services", token=token)
+    wait_for("the deregistrations", lambda: listing().keys().isdisjoint(instance_names(stage)))
 
 
 # --- the token of an application's host ---

@@ -368,6 +368,40 @@ static void an_alias_can_be_removed_during_its_catalog_read(void **state)
     assert_null(check->alias_fetch);
 }
 
+static void aliases_take_turns_to_read_the_catalog(void **state)
+{
+    struct fixture *fixture = *state;
+    struct agent *agent = fixture->agent;
+    struct errmsg err = {""};
+    char text[64];
+
+    wait_idle(fixture);
+    fixture->http.consensus.hold = true;
+    for (int i = 0; i < 3 * AGENT_ALIAS_READS_MAX; i++) {
+        (void)snprintf(text, sizeof(text), "{\"Name\":\"a%d\",\"AliasNode\":\"node2\"}", i);
+        assert_int_equal(register_check(fixture, text, &err), AGENT_OK);
+    }
+    for (size_t left = 3 * AGENT_ALIAS_READS_MAX; left > 0;) {
+        size_t reading = 0, last = 0;
+
+        (void)uv_run(&fixture->http.loop, UV_RUN_NOWAIT);
+        for (size_t i = 0; i < agent->check_count; i++) {
+            if (agent->checks[i]->alias_fetch != NULL) {
+                reading++;
+                last = i;
+            }
+        }
+        assert_true(reading <= AGENT_ALIAS_READS_MAX);
+        if (reading == min_u64(left, AGENT_ALIAS_READS_MAX)) {
+            left--;
+            (void)snprintf(text, sizeof(text), "%s", agent->checks[last]->id);
+            assert_int_equal(agent_check_deregister(agent, NULL, slice_from_text(text), &err),
+                             AGENT_OK);
+        }
+    }
+    assert_int_equal(agent->alias_reads, 0);
+}
+
 int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
@@ -383,6 +417,7 @@ int main(int argc, char **argv)
         TEST(a_service_that_stays_critical_is_deregistered),
         TEST(maintenance_keeps_its_first_reason),
         TEST(an_alias_can_be_removed_during_its_catalog_read),
+        TEST(aliases_take_turns_to_read_the_catalog),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

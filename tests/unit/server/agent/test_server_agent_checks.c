@@ -368,7 +368,7 @@ static void an_alias_can_be_removed_during_its_catalog_read(void **state)
     assert_null(check->alias_fetch);
 }
 
-static void aliases_take_turns_to_read_the_catalog(void **state)
+static void few_aliases_read_the_catalog_at_once(void **state)
 {
     struct fixture *fixture = *state;
     struct agent *agent = fixture->agent;
@@ -417,7 +417,7 @@ int main(int argc, char **argv)
         TEST(a_service_that_stays_critical_is_deregistered),
         TEST(maintenance_keeps_its_first_reason),
         TEST(an_alias_can_be_removed_during_its_catalog_read),
-        TEST(aliases_take_turns_to_read_the_catalog),
+        TEST(few_aliases_read_the_catalog_at_once),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

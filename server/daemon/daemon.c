@@ -752,6 +752,8 @@ int daemon_run(const struct daemon_role *role, struct config *config)
     if (daemon_start(&life, &err) == 0) {
         life.watchdog_due_ms = uv_hrtime() / NS_PER_MS + life.watchdog_ms;
         life.drop_pages_ms = uv_hrtime() / NS_PER_MS + DAEMON_TRIM_MS;
+        /* A server now replays its log, which would need a system call for most allocations. */
+        process_tame_allocator(daemon->config->server);
         (void)uv_run(&life.loop, UV_RUN_DEFAULT);
         log_write(LOG_INFO, "agent", "Requesting shutdown");
     } else {

@@ -120,7 +120,7 @@ class Bench:
                     require(job.is_right(response), text)
                 if number >= 0:
                     walls[product] += times
-                    cpus[product].append(max(used, 0.001) / len(times))
+                    cpus[product].append(max(used / len(times), 0.001))
         if jobs:
             medians = [
                 {product: statistics.median(values) for product, values in figures.items()}

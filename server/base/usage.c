@@ -9,6 +9,7 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/resource.h>
+#include <sys/stat.h>
 #include <unistd.h>
 #include <uv.h>
 
@@ -32,6 +33,17 @@ static double usage_count(const char *directory)
     return count > 2 ? (double)(count - 2) : 0;
 }
 
+/* Since Linux 6.2, the directory's size is the count. A listing takes time for each connection. */
+static double usage_descriptors(void)
+{
+    struct stat status;
+
+    if (stat("/proc/self/fd", &status) == 0 && status.st_size > 0) {
+        return (double)status.st_size;
+    }
+    return usage_count("/proc/self/fd") - 1; /* The listing has a descriptor of its own. */
+}
+
 static double usage_limit(__rlimit_resource_t resource)
 {
     struct rlimit limit;
@@ -53,8 +65,7 @@ void usage_read(struct usage *out)
         (void)fclose(file); /* The file was only read. */
     }
     *out = (struct usage){
-        /* Subtract the descriptor that usage_count opens to list the directory. */
-        .open_fds = usage_count("/proc/self/fd") - 1,
+        .open_fds = usage_descriptors(),
         .max_fds = usage_limit(RLIMIT_NOFILE),
         .threads = usage_count("/proc/self/task"),
         .resident_bytes = (double)resident_pages * page_bytes,

@@ -4,6 +4,7 @@ from growth_records import key
 from wide_bench import command_job
 from wide_data import host_records
 
+CLUSTERS_MAX = 8000  # The servers keep track of about CLAIMS_MAX clusters.
 ROLES = ("primary", "replica", "replica")
 SESSION = {"TTL": "1h", "NodeChecks": [], "LockDelay": "0s", "Behavior": "delete"}
 
@@ -46,12 +47,13 @@ def measure(bench):
 
         bench.row(name, make, rounds=3)
 
+    count = min(bench.scaled(1000), CLUSTERS_MAX)
     for product in bench.products:
         with product.client() as client:
-            for number in range(bench.scaled(1000) if product.ours else 0):
+            for number in range(count if product.ours else 0):
                 add_cluster(client, number)
     bench.settle()
-    row("cli_status", "status", b"of %d clusters" % bench.scaled(1000))
+    row("cli_status", "status", b"of %d clusters" % count)
     row("cli_status_of_one", "status pg5", b"db-5-0")
     row("cli_explain", "explain pg5", b"db-5-0")
     row("cli_doctor", "doctor -settle=0s", b"pg0")

@@ -123,6 +123,8 @@ def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
         (check_docs.check_index, INDEX_PAGE, r"- \[Try it.*\n", r"\g<0>\g<0>", "more than once"),
         (check_docs.check_index, check_docs.INCIDENT_PAGE, "/paused.md", "", "does not list"),
         (check_docs.check_limits, LIMITS_PAGE, r"4096(?= \| `AGENT)", "4095", "code says 4096"),
+        (check_docs.check_size, "README.md", "^", "word " * 701, "README.md has"),
+        (check_docs.check_old_versions, LIMITS_PAGE, "^", "Since 1.1.0. ", "names version 1.1.0"),
         (check_docs.check_architecture, ARCHITECTURE_PAGE, "`kv_lock`", "`kv_gone`", "kv_gone is"),
         (check_docs.check_architecture, ARCHITECTURE_PAGE, "_GUARDED`", "_GONE`", "_GONE is"),
         (check_docs.check_architecture, ARCHITECTURE_PAGE, "`cli/site`", "`cli/gone`", "gone is"),

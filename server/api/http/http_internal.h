@@ -97,9 +97,12 @@ struct http_request_private {
     uint64_t start_ns;   /* Start time from uv_hrtime, or 0 if the request is not timed. */
     /* Reference to the request's token. NULL if ACLs are disabled or the secret is malformed. */
     struct http_token *token;
-    /* The callback that was passed to http_write_start. It responds once the write has
-     * succeeded. */
-    void (*write_done)(struct http_request *request, const struct command_result *result);
+    union {
+        /* The callback that was passed to http_write_start. It responds once the write has
+         * succeeded. */
+        void (*write_done)(struct http_request *request, const struct command_result *result);
+        uint64_t base_id; /* In a read, valid if `takes_delta` is true. */
+    };
     /* The description of the read that was passed to http_read_start. */
     struct http_read_spec spec;
     union { /* What the request is waiting for. `phase` determines which member is in use. */
@@ -120,8 +123,7 @@ struct http_request_private {
     bool waits_for_room : 1;   /* The connection is in http_server.room_waiters. */
     bool is_cached : 1;   /* The read has ?cached, on an endpoint for which Consul has a cache. */
     bool takes_delta : 1; /* The request's agent keeps bodies, and has the one with `base_id`. */
-    uint64_t base_id;
-    uint64_t ready; /* http_sharing.clock when the query last became ready to read. */
+    uint64_t ready;       /* http_sharing.clock when the query last became ready to read. */
     /* The response that this query is reading for others, or is waiting for. May be NULL. */
     struct http_shared_response *shared;
     /* The state of a response that is sent in chunks (http_chunks.c), or NULL. Owned by the

@@ -468,15 +468,17 @@ struct slice json_cut_member(struct slice json, struct slice prefix)
     return SLICE_EMPTY;
 }
 
-/* Returns true if `literal` is a long string in quotes that means exactly what it says. */
+/* Returns true if `literal` is a long string in quotes that has only plain bytes, as base64 does.
+ */
 static bool json_is_long_and_plain(struct slice literal)
 {
     enum { LONG_BYTES = 64 };
-    bool plain = literal.size > LONG_BYTES && literal.data[literal.size - 1] == '"' &&
-                 memchr(literal.data, '\\', literal.size) == NULL;
+    bool plain = literal.size > LONG_BYTES && literal.data[literal.size - 1] == '"';
+    uint64_t word;
 
-    for (size_t i = 0; plain && i < literal.size; i++) {
-        plain = literal.data[i] >= ' ' && literal.data[i] <= '~';
+    for (size_t at = 1; plain && at < literal.size - 1; at += sizeof(word)) {
+        memcpy(&word, literal.data + min_u64(at, literal.size - 1 - sizeof(word)), sizeof(word));
+        plain = json_word_is_plain(word);
     }
     return plain;
 }

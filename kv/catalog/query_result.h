@@ -20,7 +20,7 @@ struct query_result {
     /* The query cannot be executed, for example because its token has been deleted. */
     bool failed;
     bool templated; /* A template matched, so the name can be any string. */
-    /* The query asks for a primary. This only selects the TTL, so older programs may skip it. */
+    /* The query asks for a primary. This only selects the TTL, so a reader may skip it. */
     bool primary;
     bool has_ttl;
     uint32_t ttl_s;

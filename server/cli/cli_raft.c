@@ -11,7 +11,7 @@
 
 /* --- list-peers --- */
 
-/* Appends the cells "Commit Index" and "Trails Leader By". Older servers report no index, and there
+/* Appends the cells "Commit Index" and "Trails Leader By". Consul 1.8 reports no index, and there
  * may be no leader. The cells then show "-", because 0 would be good news. */
 static void raft_put_progress(struct buffer *table, const json_t *server, const json_t *leader)
 {

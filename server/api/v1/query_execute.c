@@ -287,7 +287,7 @@ static void failover_start(struct http_request *request, const struct query_run 
         failover->attempts[failover->count++].failover = failover;
     }
     sent.token = SLICE_EMPTY; /* It travels as the request's token, unless it is local. */
-    sent.as_targets = false;  /* Older servers refuse Failover.Targets. */
+    sent.as_targets = false;  /* Consul 1.8 knows only Failover.Datacenters. */
     query_put_json(&failover->definition, &sent);
     const int rc = http_token_abroad(request, &secret);
 

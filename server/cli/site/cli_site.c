@@ -356,7 +356,7 @@ static bool create(struct site *site)
         return site_error(site, "A new site needs 3, 5 or 7 servers, or 1 for a trial, but has %zu",
                           count);
     }
-    /* The attribute's default is false, because an existing site may have older servers. */
+    /* The attribute's default is false, so that an existing site keeps its behavior. */
     if (json_object_get(site->settings, "authenticate_first") == NULL) {
         (void)json_object_set(site->settings, "authenticate_first", json_true());
     }

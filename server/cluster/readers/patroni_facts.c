@@ -218,7 +218,7 @@ static bool replication_is_broken(const struct patroni_replication *replication,
         (!streaming && patroni_member_version(value) >= PATRONI_VERSION(3, 0, 4))) {
         return true;
     }
-    /* An older agent sends the check's output minutes late. A replica that has passed the position
+    /* Consul's agent sends the check's output minutes late. A replica that has passed the position
      * in that output has connected since, unless it has done so on a timeline of its own. */
     const bool own_timeline = source->timeline > 0 && replication->timeline > source->timeline;
     const bool connected_since = replication->position > source->senders_position && !own_timeline;

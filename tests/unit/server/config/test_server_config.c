@@ -468,7 +468,7 @@ static void test_a_ports_verify_incoming_overrides_the_general_one(void **state)
          false},
         {"verify_incoming_rpc = true, tls { defaults { verify_incoming = false } }", false, true,
          true},
-        /* The other servers may run 0.7.0, which requires TLS with these settings. */
+        /* Either spelling turns on TLS for outgoing connections. */
         {"verify_incoming = true, verify_incoming_rpc = false", true, false, true},
     };
 

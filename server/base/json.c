@@ -468,8 +468,7 @@ struct slice json_cut_member(struct slice json, struct slice prefix)
     return SLICE_EMPTY;
 }
 
-/* Returns true if `literal` is a long string in quotes that has only plain bytes, as base64 does.
- */
+/* Returns true if `literal` is a long string in quotes that has only plain bytes. */
 static bool json_is_long_and_plain(struct slice literal)
 {
     enum { LONG_BYTES = 64 };

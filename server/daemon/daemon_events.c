@@ -11,7 +11,8 @@ static const struct slice event_new_leader = SLICE_LITERAL("consul:new-leader");
 /* --- Event filters --- */
 
 /* The work of an event's filters, in the units of regex_matches_within. Gossip can deliver hundreds
- * of events at once, so only a few of them get more than the usual amount. */
+ * of events at once, so only a few of them get more than the usual amount. An agent ignores an
+ * event that needs more, and logs a warning. */
 enum { EVENT_WORK_USUAL = 128 * 1024, EVENT_WORK_MAX = 2 * 1024 * 1024 };
 
 /* The filters of an event. An empty one is NULL. */

@@ -37,6 +37,7 @@ static void view_encode(struct feed_reading *reading, const struct catalog_node 
     record_encode(reading, &record);
 }
 
+/* Maximum size of one service's instances with their checks. Above it, the subscription fails. */
 enum { VIEW_BYTES_MAX = 64 * 1024 * 1024 };
 
 const struct feed_format view_format = {FEED_SERVICE, view_encode, VIEW_BYTES_MAX};

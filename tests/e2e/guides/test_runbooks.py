@@ -83,7 +83,7 @@ def repair_blocked_replication(site, reader):
 def repair_password(site, reader):
     reader.read("Write the new password into `postgresql.authentication.replication`")
     for name in DATABASES:
-        site.run(name, "sed -i '/^ *replication:/ { n; s/PASSWORD/ROTATED/ }' " + PATRONI_FILE)
+        site.run(name, "sed -i '/^ *replication:/,+2 s/PASSWORD/ROTATED/' " + PATRONI_FILE)
     reader.repair()
 
 

@@ -210,7 +210,7 @@ def host_rebooted(site: RunbookSite) -> None:
     crash_primary(site)
 
 
-@fault("failover", "db-11 -> db-1", source="alert", own_site=True)
+@fault("failover", "db-11 -> db-1", link="has failed over since this member stopped", own_site=True)
 def primary_stopped(site: RunbookSite) -> None:
     """Writes failed for some seconds, and readers have had only one replica since."""
     site.run("db-11", "systemctl stop patroni")

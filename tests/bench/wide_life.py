@@ -1,7 +1,8 @@
 """The part `life` of the benchmark `wide`: starts, stops, reloads and a change of leader."""
 import time
 
-from wide_bench import Job, serial
+import machine
+from wide_bench import Job, Timed, now, serial
 from wide_site import SMALL, until
 
 
@@ -34,20 +35,29 @@ def agent_stop_job(product):
 
 
 def transfer_job(product):
-    def work():
+    """A transfer can end with the same leader. It is then repeated, and all attempts count."""
+
+    def attempt():
+        began = now()
         with product.client() as client:
             if product.etcd:
                 client("Maintenance/MoveLeader", {1: product.members[product.follower]})
             else:
                 client("POST", "/operator/raft/transfer-leader")
         product.wait_write(product.follower, "one", 0.003)
-        return product.leader
+        return now() - began
 
-    def has_new_leader(former):
-        product.find_leader()
-        return product.leader is not former
+    def work():
+        former, seconds = product.leader, 0
+        for _ in range(5):
+            seconds += attempt()
+            rest(product)
+            if product.leader is not former:
+                break
+            machine.progress(f"{product.program}: a transfer has ended with the same leader")
+        return Timed(seconds, former)
 
-    return Job(work, lambda former: until("another leader", lambda: has_new_leader(former)))
+    return Job(work, lambda former: product.leader is not former)
 
 
 def rest(product):

@@ -365,13 +365,6 @@ FINDING_DETAILS = {
     "VERSIONS": "server-versions",
     " WATCH": "watch-failed",
 }
-FINDING_EXAMPLES = {
-    "patroni-former-primary": "For example, `db-3` was the primary of `billing` when it lost its "
-    "network, and `db-1` took over. The servers cannot see whether `db-3` still accepts writes, so "
-    "check that on its host. If its Patroni returns as a replica, the warning ends by itself. If "
-    "the host is powered off and will not return, run "
-    "`proconsul operator patroni dismiss billing db-3`.",
-}
 # A command in a sentence ends at a punctuation mark, or before one of these words.
 COMMAND_IN_TEXT = re.compile(
     r"(?<!`)\b(?:proconsul|patronictl|systemctl|ss)"
@@ -448,8 +441,6 @@ def check_findings(write=False):
         if links := sorted(runbooks[code]):
             paragraph += " Runbook%s: %s." % ("s" * (len(links) > 1), ", ".join(links))
         lines += ["### `%s`" % code, "", paragraph, ""]
-        if code in FINDING_EXAMPLES:
-            lines += [FINDING_EXAMPLES[code], ""]
     yield from check_generated(FINDINGS_PAGE, "findings", lines, write)
 
 

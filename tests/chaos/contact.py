@@ -146,6 +146,15 @@ class Contact:
     def can_write(self, host, time):
         return self.reaches_majority(host, [f for f in self.faults if f.start <= time < f.end])
 
+    def end_of_stall(self, host, time):
+        """Returns the first moment from `time` on at which a majority has disks that respond."""
+        stalls = [fault for fault in self.faults if fault.voters and not fault.slows]
+        return min(
+            moment
+            for moment in (time, *(stall.end for stall in stalls if stall.end > time))
+            if self.reaches_majority(host, [f for f in stalls if f.start <= moment < f.end])
+        )
+
     def may_change_server(self, host, fault):
         if not fault.links:
             return bool({host, *self.servers} & {*fault.agents, *fault.voters})

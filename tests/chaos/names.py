@@ -83,14 +83,21 @@ def check_demoted_name(history):
                 yield "%s named the demoted %s from %.1f to %.1f s" % (host, member, start, end)
 
 
-def may_fail_its_check(history, host, time):
+def loop_resumes(contact, event, host):
+    """A new Patroni opens its REST API only after it has created a session, which is a write."""
+    if event["kind"] in ("kill", "restart") and stops(event, "patroni"):
+        return contact.end_of_stall(host, event["end"])
+    return event["end"]
+
+
+def may_fail_its_check(history, contact, host, time):
     """Patroni fails the check while its last cycle seems older than the ttl. A step of the clock
     causes that, or lets the session expire, only if it is about as long as the ttl."""
     timer = timers(history)
     recovery = timer.loop_wait + CHECK_INTERVAL
     return any(
-        blocks_loop(event) and event["start"] - 1 <= time < event["end"] + recovery
-        for event in events_on(history, host)
+        event["start"] - 1 <= time < loop_resumes(contact, event, host) + recovery
+        for event in filter(blocks_loop, events_on(history, host))
         if event["kind"] != "clock" or abs(event["step"]) >= timer.ttl - timer.loop_wait
     )
 
@@ -122,7 +129,7 @@ def times_without_name(history, contact, term, resolver, host):
         excused = (
             (excused and not all(contact.guarantee_applies(end, time) for end in ends))
             or not all(contact.guarantee_applies(end, time, SEVERE) for end in ends)
-            or may_fail_its_check(history, term.value, time)
+            or may_fail_its_check(history, contact, term.value, time)
             or is_down(history, host, "agent", time)
             or (resolver != host and is_down(history, host, "dnsmasq", time))
         )

@@ -262,6 +262,23 @@ def test_frozen_disks_must_not_remove_a_name():
     assert_fails(record, "app named nobody from 25.0")
 
 
+@pytest.mark.parametrize(
+    "disks, kind, time, excused",
+    [
+        (event("freeze", "pg1 pg2 pg3", 0, 60), "kill", 61, True),
+        (event("freeze", "pg1 pg2 pg3", 0, 60), "kill", 75, False),
+        (event("freeze", "pg1 pg2 pg3", 0, 60), "pause", 61, False),
+        (event("freeze", "pg1 pg2 pg3", 30, 60), "kill", 61, False),
+        (event("freeze", "pg1", 0, 60), "kill", 61, False),
+        (event("slow", "pg1 pg2 pg3", 0, 60, sync_seconds=0.5), "kill", 61, False),
+    ],
+)
+def test_a_killed_patroni_has_no_name_until_it_can_create_a_session(disks, kind, time, excused):
+    record = steady(disks, event(kind, "pg1", 10, 12, program="patroni"))
+    record["names"][4 * time][1]["app"] = []
+    assert any(names.check_missing_name(record)) is not excused
+
+
 NEEDLESS = {
     "old election on slow disks": [
         event("slow", "pg1 pg2 pg3", 0, 60, sync_seconds=0.5),

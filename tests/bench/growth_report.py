@@ -5,34 +5,39 @@ import statistics
 import report
 
 TARGET_SIZE = 10
-TARGETS = {  # the highest ratio to version 1.1.0
-    "critical_checks": 0.03,
-    "service_checks": 0.03,
-    "service_names": 0.03,
-    "critical_checks_watched": 0.1,
-    "service_names_watched": 0.1,
-    "sync_service": 0.08,
-    "agents_token_write": 0.15,
-    "status": 0.1,
-    "service_names_by_meta": 0.2,
-    # The price of the indexes: memory, writes and large listings
-    "catalog_mib": 1.2,
-    "instance_bytes": 1.2,
-    "dense_mib": 1.2,
-    "catalog_fill_us_each": 1.2,
-    "dense_fill_us_each": 1.2,
-    "node_comes_and_goes": 1.2,
-    "instance_comes_and_goes": 1.2,
-    "instance_changes": 1.2,
-    "check_changes": 1.2,
-    "check_output_changes": 1.2,
-    "medium_us_each": 1.2,
-    "large_us_each": 1.2,
-    "large_catalog_us_each": 1.2,
-    "large_checks_us_each": 1.2,
-    "all_checks_us_each": 1.2,
-    "passing_checks_us_each": 1.2,
-    "nodes_us_each": 1.2,
+# The highest ratio to the previous release. The indexes had limits for their gain and their price.
+# A ratio below 1.2 is what version 1.2.0 has left of such a limit.
+TARGETS = {
+    # The queries that use an index
+    "critical_checks": 1.2,
+    "service_checks": 1.2,
+    "service_names": 1.2,
+    "critical_checks_watched": 1.2,
+    "service_names_watched": 1.14,
+    "sync_service": 1.1,
+    "agents_token_write": 1.2,
+    "status": 1.2,
+    "service_names_by_meta": 1.2,
+    # Memory
+    "catalog_mib": 1.12,
+    "instance_bytes": 1.12,
+    "dense_mib": 1.12,
+    # Writes
+    "catalog_fill_us_each": 1.04,
+    "dense_fill_us_each": 1.04,
+    "node_comes_and_goes": 1.04,
+    "instance_comes_and_goes": 1.04,
+    "instance_changes": 1.04,
+    "check_changes": 1.04,
+    "check_output_changes": 1.04,
+    # Large listings
+    "medium_us_each": 1.03,
+    "large_us_each": 1.03,
+    "large_catalog_us_each": 1.03,
+    "large_checks_us_each": 1.03,
+    "all_checks_us_each": 1.03,
+    "passing_checks_us_each": 1.03,
+    "nodes_us_each": 1.03,
 }
 # Consul's responses have a few other fields, and some responses describe the process itself.
 LOOSE_LENGTH_RATIO = 1.25

@@ -20,6 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import dns.message
 
+import machine
 from growth_report import comparable_length
 from harness import PATIENT, Site, acl, sandbox
 from harness.sources import is_proconsul
@@ -36,7 +37,8 @@ REACTION_S = 0.3  # Reactions to changes that are this far apart do not merge.
 TRANSACTION_OPERATIONS = 120
 
 # `store` describes the size 1. fill(run) grows the store from run.before to run.size.
-Part = collections.namedtuple("Part", "store fill rows")
+# With `restarts`, a row kills the server and starts it again.
+Part = collections.namedtuple("Part", "store fill rows restarts", defaults=[False])
 
 
 class Client:
@@ -77,10 +79,12 @@ def memory_mib(agent):
 class Run:
     """A server and a client agent, which end with the ExitStack."""
 
-    def __init__(self, program, shim, stack):
+    def __init__(self, program, shim, stack, restarts):
         self.is_proconsul, self.stack = is_proconsul(program), stack
         self.site = Site(1, SETTINGS | PATIENT, program, sandbox.fast_storage_dir())
         self.server = self.site.servers[0]
+        if not restarts:
+            machine.use_fast_log_store(self.server)
         record = pathlib.Path(self.site.dir, "longest")
         record.write_bytes(bytes(8))
         with record.open("r+b") as file:

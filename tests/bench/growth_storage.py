@@ -8,6 +8,7 @@ import random
 import threading
 import time
 
+import machine
 from growth_records import key, uuid_of
 from growth_run import Client, Part, memory_mib
 from harness import wait_for
@@ -112,6 +113,7 @@ def save_and_restore(run):
 
 def catch_up(run):
     new = run.site.add_server({"bootstrap_expect": 0})
+    machine.use_fast_log_store(new)
     start = cpu_ms(run.server)
     figures = observe(run, "catch_up", starter(run, new), new)
     figures["catch_up_leader_cpu_ms"] = cpu_ms(run.server) - start, None
@@ -125,6 +127,7 @@ PARTS = {
         " snapshot, restarts, restores the snapshot, and deletes a tree of 5,000 keys.",
         fill_values,
         {"save_and_restore": save_and_restore},
+        restarts=True,
     ),
     "joining": Part("The same values. A new server joins.", fill_values, {"catch_up": catch_up}),
 }

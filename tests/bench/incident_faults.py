@@ -186,3 +186,9 @@ CONTROLS = {
     for seconds in (6, 12, 18, 30, 45)
 }
 INCIDENTS = ORDINARY | CONTROLS
+CUTS = [name for name in CONTROLS if "cut" in name.split("-")]
+GROUPS = {
+    "ordinary": list(ORDINARY),
+    "cuts": CUTS,
+    "others": [name for name in CONTROLS if name not in CUTS],
+}

@@ -14,12 +14,14 @@ import loads
 import report
 from harness import BINARY, ROOT, Site, run_program
 from harness.process import ProcessFailure
+from harness.sources import is_proconsul
 from harness.waiting import SetupError
 
 PAGE = os.path.join(ROOT, "docs", "internals", "performance.md")
 PRODUCTS = ("proconsul", "consul")
 # Warn if unrelated processes use more than this percentage of the machine's CPU time.
 OTHERS_PCT_MAX = 10
+LOG_STORE = "Consul's log store", "`wal`, but the default BoltDB in rows that kill a server"
 ERRORS = (loads.LoadError, AssertionError, OSError, ValueError, ProcessFailure, SetupError)
 
 
@@ -49,6 +51,18 @@ def binaries(options):
             raise CannotMeasure("--previous: no program at " + previous)
         found["previous"] = os.path.abspath(previous)
     return found
+
+
+def use_fast_log_store(agent):
+    """Gives a server of Consul the log store `wal`, with which it writes faster. Do not use it if
+    the server will be killed and started again: 1.16.4 once could not open its `wal` after that."""
+    if agent.is_server and not is_proconsul(agent.binary):
+        agent.extra["raft_logstore"] = {"backend": "wal"}
+
+
+def print_log_store(programs):
+    if not all(map(is_proconsul, programs)):
+        print("%s: %s\n" % LOG_STORE)
 
 
 def first_line(command, mark=""):
@@ -121,7 +135,7 @@ def facts(options, found):
         tools.append(" ".join(first_line(["wrk", "-v"]).split()[:2]))
     if shutil.which("dnsperf"):
         tools.append("dnsperf " + first_line(["dnsperf", "-h"], "Version "))
-    return [
+    known = [
         (
             "machine",
             "%s, %d cores, %.0f GiB; Linux %s"
@@ -133,11 +147,14 @@ def facts(options, found):
             % (kind, loads.disk_sync_us(options.dir)),
         ),
         ("versions", "; ".join(versions(found) + tools)),
-    ] + (
-        [("load", "%d s for each row, median of %d" % (options.seconds, options.rounds))]
-        if "seconds" in options
-        else []
-    )
+    ]
+    if "consul" in found:
+        known.append(LOG_STORE)
+    if "seconds" in options:
+        known.append(
+            ("load", "%d s for each row, median of %d" % (options.seconds, options.rounds))
+        )
+    return known
 
 
 def note(samples, name, figures):
@@ -205,7 +222,7 @@ def publish(options, table, known, samples, mark):
     """Prints a result of report.table() and writes the files that the options request. Returns the
     exit status."""
     lines, missed = table
-    print(report.as_text(lines))
+    print(report.as_text(lines), "", *("%s: %s" % fact for fact in known), sep="\n")
     if options.json:
         with open(options.json, "w", encoding="utf-8") as file:
             json.dump({"facts": dict(known), "rounds": samples}, file, indent=1)

@@ -14,6 +14,7 @@ import threading
 import time
 
 import loads
+import machine
 from harness import HTTP_PORT, Site, acl, run_program, wait_for
 from harness.sources import is_proconsul
 
@@ -148,6 +149,8 @@ class SiteLoad:
             tokens = dict.fromkeys(("master", "agent", "default"), acl.MASTER)
             extra = loads.PRODUCTION_TIMING | acl.settings(tokens)
             self.site = Site(SERVERS, extra, binary, directory, acl=True, tls=True)
+            for server in self.site.servers:
+                machine.use_fast_log_store(server)
         self.hosts = [self.site.add_agent() for _ in range(agents)]
         self.host_groups = min(clusters, agents * 9 // 10 // MEMBERS)
         self.agents = []  # those that have started

@@ -1,5 +1,6 @@
 """Tests that the benchmarks parse their tools' output and evaluate their targets correctly, and
 that the scripts run."""
+import argparse
 import json
 import os
 import pathlib
@@ -14,6 +15,7 @@ import failover_scenarios
 import growth_report
 import intruder_scenes
 import loads
+import machine
 import naming
 import reader_scenes
 import reader_scores
@@ -24,6 +26,7 @@ from harness import BINARY, ROOT, run_program
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 PAGE = pathlib.Path(ROOT, "docs/internals/performance.md")
+QUIET = dict.fromkeys(("failed", "moved", "two", "lost", "lost_synchronous", "stall"), 0)
 DNSPERF = """
   Queries sent:         1000
   Queries completed:    998 (99.80%)
@@ -36,6 +39,14 @@ DNSPERF = """
 
   Average Latency (s):  0.000751 (min 0.000040, max 0.010)
 """
+
+
+@pytest.fixture(name="consul")
+def program_that_calls_itself_consul(tmp_path):
+    program = tmp_path / "consul"
+    program.write_text("#!/bin/sh\necho Consul v1.16.4\n")
+    program.chmod(0o755)
+    return str(program)
 
 
 def help_of(script):
@@ -140,6 +151,15 @@ def test_updating_the_table_preserves_the_surrounding_text():
     with pytest.raises(ValueError):
         report.replace_table("no marks", "new")
     report.replace_table(PAGE.read_text(encoding="utf-8"), "new")
+
+
+def test_only_consuls_servers_get_its_fast_log_store_and_the_report_names_it(consul, tmp_path):
+    for binary, is_server, has_wal in ((consul, 1, True), (consul, 0, False), (BINARY, 1, False)):
+        agent = types.SimpleNamespace(binary=binary, is_server=is_server, extra={})
+        machine.use_fast_log_store(agent)
+        assert agent.extra == ({"raft_logstore": {"backend": "wal"}} if has_wal else {})
+    facts = machine.facts(argparse.Namespace(dir=str(tmp_path)), {"consul": consul})
+    assert "`wal`" in dict(facts)["Consul's log store"]
 
 
 def test_a_missing_consul_is_reported_before_anything_starts(tmp_path):
@@ -248,10 +268,10 @@ def test_the_growth_benchmark_runs():
 
 def test_the_growth_benchmark_reports_ranges_ratios_and_missed_targets():
     results = growth_report.Results(["old", "new"])
-    for old, new in ((100, 30), (200, 40), (600, 50)):
+    for old, new in ((100, 230), (200, 250), (600, 260)):
         results.add("status", 10, "old", old, 7)
         results.add("status", 10, "new", new, None)
-    cells = ["200 (100–600)", "40 (30–50)", "0.200", "7 / –", "0.1, **missed**"]
+    cells = ["200 (100–600)", "250 (230–260)", "1.250", "7 / –", "1.2, **missed**"]
     assert results.line("status", 10)[2:] == cells
     assert results.problems() == ["target missed: status"]
 
@@ -359,15 +379,49 @@ def test_the_early_failover_benchmark_loads():
     assert "--deaths" in help_of("early-failover")
 
 
+def incidents_script():
+    return runpy.run_path(os.path.join(HERE, "incidents"))
+
+
 def test_the_total_of_the_incidents_omits_one_that_a_program_lacks():
-    table = runpy.run_path(os.path.join(HERE, "incidents"))["table"]
-    quiet = dict.fromkeys(("failed", "moved", "two", "lost", "lost_synchronous", "stall"), 0)
+    table = incidents_script()["table"]
     jobs = [{"row": row, "column": column} for row in ("dies", "cut") for column in "aab"]
     runs = [{"pause": 2}, {"pause": 4, "two": 1.5}, {"pause": 9}, {"pause": 1}, None, None]
-    assert table(jobs, [run and quiet | run for run in runs])[2:] == [
+    assert table(jobs, [run and QUIET | run for run in runs])[2:] == [
         "| dies | 3.0, two for 1.5 s | 9.0 |",
         "| cut | 1.0 | not measured |",
         "| total of 1 | 3.0 | 9.0 |",
+    ]
+
+
+def test_the_incidents_are_added_up_for_each_layout_and_configuration(consul, monkeypatch):
+    options = "--only dies,cuts --layouts tutorial,gitlab --settings recommended".split()
+    monkeypatch.setattr(sys, "argv", ["incidents", "ours=" + BINARY, consul, *options])
+    script = incidents_script()
+    jobs = list(script["list_jobs"](script["arguments"]()))
+
+    def result(job):
+        case = job["incident"], job["layout"], job["consul"]
+        if case == ("cut-6", "gitlab", "consul"):
+            return None
+        if case[1:] == ("tutorial", "consul-defaults") and case[0] in ("cut-12", "cut-18"):
+            return QUIET | {"pause": 1, "moved": True, "two": 1.25, "lost": 3, "stall": 2}
+        return QUIET | {"pause": 10}
+
+    lines = script["summary"](jobs, [result(job) for job in jobs])
+    assert [line.split("**")[1] for line in lines[2:10:4]] == [
+        "tutorial, sync, ordinary (1)",
+        "gitlab, sync, ordinary (1)",
+    ]
+    assert lines[10:] == [
+        "| **tutorial, sync, cuts (7)** |  |  |  |  |  |  |  |",
+        "| ours, recommended | 70 | 0 | 0 | 0 | 0 | 0 | 0 |",
+        "| consul with `min_quorum`, recommended | 70 | 0 | 0 | 0 | 0 | 0 | 0 |",
+        "| consul with its defaults, recommended | 52 | 2 | 2.5 | 6 | 0 | 2 | 0 |",
+        "| **gitlab, sync, cuts (6)** |  |  |  |  |  |  |  |",
+        "| ours, recommended | 60 | 0 | 0 | 0 | 0 | 0 | 0 |",
+        "| consul with `min_quorum`, recommended | 60 | 0 | 0 | 0 | 0 | 0 | 1 |",
+        "| consul with its defaults, recommended | 60 | 0 | 0 | 0 | 0 | 0 | 0 |",
     ]
 
 

@@ -8,6 +8,7 @@ import pathlib
 import time
 
 import loads
+import machine
 from harness import HTTP_PORT, Site, wait_for
 from harness.sources import is_proconsul
 from harness.tls import CertificateAuthority
@@ -58,13 +59,12 @@ class Product:
             self.tls.set_alpn_protocols(["h2"] if self.etcd else [])
 
     def open(self, restarts):
-        """Starts the site. If its servers will be killed, Consul keeps its default log store,
-        because a killed server of 1.16.4 once could not open its `wal` again."""
+        """Starts the site. If its servers will be killed, Consul keeps its default log store."""
         ports = {"https": HTTPS_PORT} if self.secure else {}
         for server in self.site.servers:
             server.ports |= ports
-            if not self.ours and not restarts:
-                server.extra["raft_logstore"] = {"backend": "wal"}
+            if not self.etcd and not restarts:
+                machine.use_fast_log_store(server)
         began = time.perf_counter()
         for server in self.site.servers:
             self.start(server)

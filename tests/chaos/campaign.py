@@ -6,7 +6,8 @@ A campaign fails if Proconsul's paired totals for failovers, time without writes
 refused inserts exceed Consul's by more than chance explains. It also fails if a seed's repeats have
 four more failovers than Consul's, or if 60 seeds with early failover exceed 0.7 of Consul's time
 without writes. Beside etcd, the targets are at most 1.1 times its time without writes, and no more
-seconds with a wrong name. Those, and the previous release's failed checks, are only reported.
+seconds with a wrong name. Those, and the previous release's failed checks, are only reported. The
+targets refer to Consul with min_quorum, which keeps a failed server's sessions as Proconsul does.
 """
 import collections
 import itertools
@@ -23,6 +24,7 @@ import schedules
 import statuses
 from contact import stops
 from harness.topics.isolation import FAILURES_FILE
+from harness.topics.site_config import CONSULS
 
 REPEATS = 5
 REPEATED_EXCESS = 4  # Chance gives such a difference in at most 1% of the repeated seeds.
@@ -31,8 +33,19 @@ TITLES = {
     "proconsul": "Proconsul",
     "early": "With early failover",
     "previous": "Previous release",
-    "consul": "Consul",
+    **{product: "Consul " + description for product, description in CONSULS.items()},
     "etcd": "etcd and HAProxy",
+}
+# The columns of the summary, and the figures that each one adds up.
+SUMMARY = {
+    "No writes, s": ["seconds without writes"],
+    "Longest pause, s": ["longest pause"],
+    "No name, s": ["seconds without a name"],
+    "Wrong name, s": ["seconds with a wrong name"],
+    "Two primaries, s": ["seconds with two primaries"],
+    "Lost rows": ["lost rows"],
+    "Failovers": ["early failovers", "other failovers"],
+    "Not recovered": ["sites that did not recover"],
 }
 # The figures of Proconsul that are reported as a ratio to those of another product.
 RATIOS = (
@@ -65,6 +78,9 @@ def all_figures(record):
         figures["moves between servers"] = len(record["routes"]) - len(record["databases"])
     overlaps = [times for _, _, times in failovers.overlaps(record)]
     figures["seconds with two primaries"] = history.STEP * sum(map(len, overlaps))
+    # Without a last primary, the lost rows are unknown, and the last pause has no end.
+    final = record["final"]
+    figures["sites that did not recover"] = int(bool(final["failing"]) or final["rows"] is None)
     figures["skipped events"] = len(record["skipped"])
     causes = downtime.seconds_by_cause(record)
     return figures | {"seconds in which " + cause: causes[cause] for cause in downtime.CAUSES}
@@ -110,6 +126,16 @@ class Seed:
 
     def conclusive(self, product):
         return [run for run in self.runs_of(product) if run.result != "inconclusive"]
+
+    def attempts(self, product):
+        """Returns {directory: its Run, or None if it did not finish}."""
+        runs = {run.directory: run for run in self.runs}
+        paths = sorted(self.directory.glob(self.effective(product) + "-[0-9]*"))
+        return {path: runs.get(path) for path in paths}
+
+    def dropped(self, product):
+        attempts = self.attempts(product).items()
+        return {path: run for path, run in attempts if not run or run.result == "inconclusive"}
 
     def failovers(self, product):
         return [run.figures["other failovers"] for run in self.conclusive(product)]
@@ -179,13 +205,43 @@ def firsts(seeds, product, name):
     return [seed.conclusive(product)[0].figures[name] for seed in seeds]
 
 
+def total(seeds, product, name):
+    combine = max if name == "longest pause" else sum
+    return combine([0, *firsts(seeds, product, name)])
+
+
 def table(title, seeds, products):
     lines = ["| %s (%d) | %s |" % (title, len(seeds), " | ".join(map(TITLES.get, products)))]
     lines.append("|---|" + "--:|" * len(products))
     for name in seeds[0].runs[0].figures:
-        combine = max if name == "longest pause" else sum
-        values = ["%.0f" % combine(firsts(seeds, product, name)) for product in products]
+        values = ["%.0f" % total(seeds, product, name) for product in products]
         lines.append("| %s | %s |" % (name, " | ".join(values)))
+    return "\n".join(lines) + "\n"
+
+
+def summary_row(seeds, product):
+    measured = [seed for seed in seeds if seed.is_measured()]
+    values = [sum(total(measured, product, name) for name in names) for names in SUMMARY.values()]
+    values.append(sum(len(seed.dropped(product)) for seed in seeds))
+    # A short time with a wrong result must not look like none.
+    cells = ["%.1f" % value if 0 < value < 1 else "%.0f" % value for value in values]
+    return "| %s | %s |" % (TITLES[product], " | ".join(cells))
+
+
+def summary(seeds, products):
+    """Returns a table in Markdown, with each product's pauses and wrong results in each layout. The
+    dropped runs include those of the seeds that the other columns omit."""
+    layouts = {"Database hosts are the servers": [], "Dedicated servers": []}
+    combined, dedicated = layouts.values()
+    for seed in seeds:
+        (combined if seed.schedule["settings"]["layout"] == "combined" else dedicated).append(seed)
+    columns = [*SUMMARY, "Dropped runs"]
+    lines = ["| Layout (schedules) | %s |" % " | ".join(columns), "|---|" + "--:|" * len(columns)]
+    for title, group in layouts.items():
+        if group:
+            count = sum(seed.is_measured() for seed in group)
+            lines.append("| **%s (%d)** |%s" % (title, count, " |" * len(columns)))
+            lines += [summary_row(group, product) for product in products]
     return "\n".join(lines) + "\n"
 
 
@@ -207,6 +263,8 @@ def check_results(seeds, product):
 
 
 def describe_dropped(run):
+    if not run:
+        return "did not finish"
     text = "%s; %.0f s without writes; " % (
         run.complaints[0],
         run.figures["seconds without writes"],
@@ -221,16 +279,12 @@ def dropped_runs(seeds, products):
     """Yields lines about the runs that were inconclusive or did not finish, and about the seeds
     that the totals therefore omit."""
     for product in products:
-        started, lines = 0, []
-        for seed in seeds:
-            runs = {run.directory: run for run in seed.runs}
-            for path in sorted(seed.directory.glob(seed.effective(product) + "-*")):
-                started += 1
-                prefix = "  %d/%s: " % (seed.number, path.name)
-                if path not in runs:
-                    lines.append(prefix + "did not finish")
-                elif runs[path].result == "inconclusive":
-                    lines.append(prefix + describe_dropped(runs[path]))
+        started = sum(len(seed.attempts(product)) for seed in seeds)
+        lines = [
+            "  %d/%s: %s" % (seed.number, path.name, describe_dropped(run))
+            for seed in seeds
+            for path, run in seed.dropped(product).items()
+        ]
         yield "%s: %d of %d runs were dropped" % (TITLES[product], len(lines), started)
         yield from lines
     if omitted := [str(seed.number) for seed in seeds if not seed.is_measured()]:

@@ -79,8 +79,8 @@ def start_site(job):
         deployment.declare_service(member)
         if settings["services"] == "per-role":
             define_replica_service(member)
-    if job["product"] == "consul":
-        site_config.secured_consul(site)
+    if job["product"] in site_config.CONSULS:
+        site_config.secured_consul(site, job["product"])
     elif job["product"] != "etcd":
         site_config.secured_proconsul(site)
     if job.get("streaming_agent"):

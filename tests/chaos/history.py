@@ -32,9 +32,11 @@ import json
 import math
 import os
 
+from harness.topics.site_config import CONSULS
+
 LISTS = "events commits refusals names lock leaders roles second audits exits".split()
 LISTS += ["sync", "skipped", "cpu_waits", "journal", "statuses", "replica_names", "identities"]
-PEERS = ("consul", "etcd")
+PEERS = (*CONSULS, "etcd")
 # "early" is Proconsul with early failover, and "previous" is its previous release.
 PRODUCTS = ("proconsul", "early", "previous", *PEERS)
 DNS_PERIOD, WRITE_PERIOD, STATUS_PERIOD = 0.25, 0.5, 1  # seconds

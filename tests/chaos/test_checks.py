@@ -751,11 +751,37 @@ def test_the_dropped_runs_of_every_product_are_reported(tmp_path):
         "Proconsul: 2 of 3 runs were dropped",
         "failed check_demoted_name",
         "failed no check",
-        "Consul: 1 of 1 runs were dropped",
+        "Consul with `min_quorum`: 1 of 1 runs were dropped",
         "the checks do not apply",
         "etcd and HAProxy: 1 of 1 runs were dropped",
         "  1/etcd-1: did not finish",
         "The totals omit these seeds for all products: 1",
+    ]
+
+
+def test_the_summary_has_both_configurations_of_consul_in_each_layout(tmp_path):
+    products, power = ["consul", "consul-defaults"], event("power", "pg1")
+    seeds = [campaign.Seed(tmp_path, number, products) for number in (1001, 1004, 1002, 1003)]
+    *combined, dedicated, incomplete = seeds
+    for seed in combined:
+        add_run(seed, steady(power, product="consul", pause=29))
+        record = stay_writable(failover(power, product="consul-defaults", pause=9), 5)
+        record["final"]["rows"].pop()
+        add_run(seed, name_former_primary(record, "dnsmasq", MOVE + 0.25))
+    add_run(dedicated, steady(power, product="consul"))
+    record = steady(power, product="consul-defaults", pause=END)
+    record["final"]["rows"] = None
+    add_run(dedicated, record)
+    add_run(incomplete, steady(power, product="consul", pause=29))
+    add_run(incomplete, steady(power, product="consul-defaults") | {"cpu_waits": [[10, 1.5]]})
+    (incomplete.directory / "consul-defaults-2").mkdir()
+    assert campaign.summary(seeds, products).splitlines()[2:] == [
+        "| **Database hosts are the servers (2)** | | | | | | | | | |",
+        "| Consul with `min_quorum` | 60 | 30 | 0 | 0 | 0 | 0 | 0 | 0 | 0 |",
+        "| Consul with its defaults | 20 | 10 | 0 | 0.5 | 10 | 2 | 2 | 0 | 0 |",
+        "| **Dedicated servers (1)** | | | | | | | | | |",
+        "| Consul with `min_quorum` | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 |",
+        "| Consul with its defaults | 91 | 91 | 0 | 0 | 0 | 0 | 0 | 1 | 2 |",
     ]
 
 

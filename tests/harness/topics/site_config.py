@@ -15,6 +15,11 @@ from harness.site import Site
 from harness.sources import is_proconsul
 from harness.topics.deployment import Deployment
 
+# Consul's configurations in the comparisons, and their descriptions. By default, autopilot removes
+# a failed server, which ends the sessions on that host. min_quorum prevents that.
+MIN_QUORUM = "consul"
+CONSULS = {MIN_QUORUM: "with `min_quorum`", "consul-defaults": "with its defaults"}
+
 # These policies give Consul's tokens the permissions in docs/reference/site.md.
 HOST_POLICY = """
 node "%s" { policy = "write" }
@@ -65,8 +70,9 @@ def create_token(server: Agent, secret: str, rules: str) -> None:
     server.call("PUT", "/v1/acl/token", {"SecretID": secret, "Policies": [{"Name": secret}]})
 
 
-def secured_consul(deployment: Deployment) -> None:
-    """Gives Consul the equivalent of those files, and starts its servers to create the tokens."""
+def secured_consul(deployment: Deployment, configuration: str) -> None:
+    """Gives Consul the equivalent of those files, and starts its servers to create the tokens.
+    `configuration` is one of CONSULS."""
     site = deployment.site
     run_binary(site, "tls ca create")
     run_binary(site, "tls cert create -server")
@@ -89,7 +95,9 @@ def secured_consul(deployment: Deployment) -> None:
         agent.extra |= acl.settings({"default": token})
     for server in site.servers:
         server.extra["acl"]["tokens"]["master"] = site.token
-        server.extra.update(verify_incoming_rpc=True, autopilot={"min_quorum": len(site.servers)})
+        server.extra["verify_incoming_rpc"] = True
+        if configuration == MIN_QUORUM:
+            server.extra["autopilot"] = {"min_quorum": len(site.servers)}
     for member in deployment.members.values():
         token = str(uuid.uuid4())
         policies[token] = PATRONI_POLICY % (member.name, member.scope, member.scope)

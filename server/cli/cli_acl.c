@@ -358,6 +358,38 @@ static bool record_take_rules(json_t *record, const char *value)
     return good;
 }
 
+/* Like cli_read_text, for a token. */
+static bool acl_read_secret(const char *argument, struct buffer *bytes, struct slice *secret)
+{
+    struct errmsg err;
+
+    if (!cli_read_data(argument, bytes)) {
+        return false;
+    }
+    *secret = buffer_slice(bytes);
+    return cli_take_word(secret, &err) ||
+           cli_fail("Error! %s:%s", cli_data_name(argument), err.text) == 0;
+}
+
+/* Sets a token's secret from the option's `value`. Returns false after printing an error. */
+static bool record_take_secret(json_t *record, const char *value)
+{
+    struct buffer bytes = {0};
+    struct slice secret;
+    bool good = acl_read_secret(value, &bytes, &secret);
+
+    /* The server would choose a random secret, which only an empty option asks for. */
+    if (good && secret.size == 0 && value[0] != 0) {
+        good = cli_fail("Failed to read a secret ID from %s", cli_data_name(value)) == 0;
+    }
+    if (good && secret.size > 0 &&
+        json_object_set_new(record, "SecretID", json_stringn(secret.data, secret.size)) != 0) {
+        good = cli_fail("Error! Out of memory") == 0;
+    }
+    buffer_deinit(&bytes);
+    return good;
+}
+
 /* Applies one command-line option to `record`, the JSON of a token, policy or role. Prints an error
  * and returns false if the value is invalid. */
 static bool record_take(const struct cli_call *call, json_t *record, const char *option,
@@ -366,7 +398,6 @@ static bool record_take(const struct cli_call *call, json_t *record, const char 
     static const char *const texts[][2] = {{"name", "Name"},
                                            {"description", "Description"},
                                            {"accessor", "AccessorID"},
-                                           {"secret", "SecretID"},
                                            {"expires-ttl", "ExpirationTTL"}};
     /* -append-X and -replace-X add the same item as -X. acl_update has cleared the lists to
      * replace. */
@@ -386,6 +417,8 @@ static bool record_take(const struct cli_call *call, json_t *record, const char 
     }
     if (strcmp(option, "rules") == 0) {
         good = record_take_rules(record, value);
+    } else if (strcmp(option, "secret") == 0) {
+        good = record_take_secret(record, value);
     } else if (strcmp(option, "valid-datacenter") == 0) {
         record_add(record, "Datacenters", json_string(value));
     } else if (strcmp(option, "policy-name") == 0 || strcmp(option, "role-name") == 0) {
@@ -425,19 +458,6 @@ static int record_put(const struct cli_call *call, const char *path, json_t *rec
 }
 
 /* --- commands --- */
-
-/* Like cli_read_text, for a token. */
-static bool acl_read_secret(const char *argument, struct buffer *bytes, struct slice *secret)
-{
-    struct errmsg err;
-
-    if (!cli_read_data(argument, bytes)) {
-        return false;
-    }
-    *secret = buffer_slice(bytes);
-    return cli_take_word(secret, &err) ||
-           cli_fail("Error! %s:%s", cli_data_name(argument), err.text) == 0;
-}
 
 static int acl_bootstrap(const struct cli_call *call)
 {
@@ -709,7 +729,9 @@ static const struct cli_option token_create_options[] = {
     ROLES,
     TEMPLATE,
     {"accessor", CLI_TEXT, "uuid", "Accessor ID of the token. Default: a random UUID."},
-    {"secret", CLI_TEXT, "uuid", "Secret ID of the token. Default: a random UUID."},
+    {"secret", CLI_TEXT, "uuid",
+     "Secret ID of the token, @FILE to read a file, or - to read standard input. Default: a random "
+     "UUID."},
     {"local", CLI_SWITCH, NULL, "Marks the token as local to this datacenter."},
     {"expires-ttl", CLI_DURATION, NULL, "Lifetime of the token, at least 1m."},
     SHOW,

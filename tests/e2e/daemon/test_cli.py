@@ -652,6 +652,9 @@ def gateway_fixture(tmp_path):
         proxy.shutdown()
 
 
+CREATE_TOKEN = ("acl", "token", "create", "-policy-name", "patroni")
+
+
 def test_any_spelling_of_the_settings_gives_the_same_request(gateway, tmp_path, dice):
     """The address has a path, as it does for a reverse proxy."""
     variables = {"http-addr": "ADDR", "token": "TOKEN", "token-file": "TOKEN_FILE"}
@@ -674,6 +677,14 @@ def test_any_spelling_of_the_settings_gives_the_same_request(gateway, tmp_path, 
         assert (done.returncode, requests) == (0, [expected]), (settings, options, done.stderr)
         _, requests = gateway({}, "acl", "set-agent-token", "agent", "@token")
         assert json.loads(requests[0][3]) == {"Token": "secret"}
+        _, requests = gateway({}, *CREATE_TOKEN, "-secret", "@token")
+        assert json.loads(requests[0][3])["SecretID"] == "secret"
+
+
+@pytest.mark.parametrize("file", ["/dev/null", "missing"])
+def test_a_file_without_a_secret_creates_no_token(gateway, file):
+    done, requests = gateway({}, *CREATE_TOKEN, "-secret", "@" + file)
+    assert (done.returncode, requests) == (1, []) and file in done.stderr
 
 
 @pytest.mark.parametrize("variable", ["CONSUL_HTTP_SSL", "CONSUL_HTTP_SSL_VERIFY"])

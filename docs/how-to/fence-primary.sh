@@ -2,8 +2,8 @@
 # Stops a PostgreSQL primary that has neither the leader lock nor a working Patroni. Run it as
 # PostgreSQL's user, from a watch of the leader key (see fencing.md). In any doubt, it does nothing.
 #
-# CONSUL_HTTP_ADDR and CONSUL_HTTP_TOKEN select the agent and the token. curl reads further options,
-# such as certificates, from ~/.curlrc.
+# CONSUL_HTTP_ADDR and CONSUL_HTTP_TOKEN_FILE select the agent and the token. curl reads further
+# options, such as certificates, from ~/.curlrc.
 set -u
 
 if [ $# -ne 4 ]; then
@@ -17,9 +17,18 @@ fail() {
     exit 1
 }
 
+# A unit from the manual of 1.2.0 has the token itself in its environment.
+print_token() {
+    if [ -n "${CONSUL_HTTP_TOKEN_FILE:-}" ]; then
+        cat "$CONSUL_HTTP_TOKEN_FILE"
+    else
+        echo "${CONSUL_HTTP_TOKEN:-}"
+    fi
+}
+
 # Prints a key's value, a space and the HTTP status. The token stays out of the process list.
 read_key() {
-    echo "X-Consul-Token: ${CONSUL_HTTP_TOKEN:-}" |
+    print_token | sed 's/^/X-Consul-Token: /' |
         curl -sS --noproxy '*' --max-time 10 --header @- --write-out ' %{http_code}' \
             "${CONSUL_HTTP_ADDR:-127.0.0.1:8500}/v1/kv/$prefix/$1?raw&consistent"
 }

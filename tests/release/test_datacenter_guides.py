@@ -293,7 +293,8 @@ def test_resume_replication_after_a_restore(site, second, third, kind):
                 2
             ]
         )
-        recreate = guide(ACLS, "recreate", POLICY=policy, SECRET=secret)
+        (site.app.directory / "secret.token").write_text(secret + "\n")
+        recreate = guide(ACLS, "recreate", POLICY=policy)
         site.app.run(recreate.splitlines()[0] if kind == "local" else recreate, site.management)
         if kind == "local":
             leader.run(guide("backup", "pause"))

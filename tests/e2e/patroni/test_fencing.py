@@ -11,6 +11,7 @@ import string
 import pytest
 
 from harness import BINARY, HTTP_PORT, PATIENT, ROOT, Process, Site, run_program, wait_for
+from harness.acl import MASTER
 from harness.patroni import require
 from harness.topics.patroni_api import Port
 
@@ -23,7 +24,7 @@ PG_CTL = """#!/bin/sh
 
 @pytest.fixture(name="server", scope="module")
 def start_server():
-    with Site(size=1, extra=PATIENT) as cluster:
+    with Site(size=1, acl=True, extra=PATIENT) as cluster:
         yield cluster.wait_leader()
 
 
@@ -45,8 +46,17 @@ class FakePrimary:
             "DATA": str(data),
             "PATRONI": "http://127.0.0.1:%d" % self.api.number,
         }
-        self.environment = os.environ | {"CONSUL_HTTP_ADDR": "%s:%d" % (server.address, HTTP_PORT)}
+        (data / "fence.token").write_text(MASTER + "\n")
+        self.environment = os.environ | {
+            "CONSUL_HTTP_ADDR": "%s:%d" % (server.address, HTTP_PORT),
+            "CONSUL_HTTP_TOKEN_FILE": str(data / "fence.token"),
+        }
         self.put("config", '{"ttl": 30}')
+
+    def use_token_variable(self):
+        """Passes the token as the manual of 1.2.0 did."""
+        del self.environment["CONSUL_HTTP_TOKEN_FILE"]
+        self.environment["CONSUL_HTTP_TOKEN"] = MASTER
 
     def use_stale_copy(self):
         """Names another data directory, whose postmaster.pid has the ID of this process."""
@@ -73,6 +83,7 @@ CASES = {
     "other holder": (lambda member: member.put("leader", "db10"), True, 0),
     "dead Patroni": (lambda member: member.api.close(), True, 0),
     "resumed": (lambda member: member.put("config", '{"pause":false}'), True, 0),
+    "token in a variable": (FakePrimary.use_token_variable, True, 0),
     "own lock": (lambda member: member.put("leader", "db1"), False, 0),
     "working Patroni": (lambda member: setattr(member, "liveness", 200), False, 0),
     "paused": (lambda member: member.put("config", '{"pause":true}'), False, 0),
@@ -81,6 +92,7 @@ CASES = {
     "other program": (lambda member: (member.data / "pg_ctl").unlink(), False, 1),
     "wrong URL": (lambda member: setattr(member, "liveness", 404), False, 1),
     "wrong prefix": (lambda member: member.arguments.update(PREFIX="service/other"), False, 1),
+    "no token": (lambda member: (member.data / "fence.token").unlink(), False, 1),
     "no agent": (
         lambda member: member.environment.update(CONSUL_HTTP_ADDR="127.0.0.1:1"),
         False,

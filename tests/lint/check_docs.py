@@ -4,7 +4,9 @@
 - The reference lists exactly the settings, metrics and findings of the sources, and the rules of
   alerts.yml. Each setting has a default and a meaning.
 - The paragraphs about the findings are the program's texts. Each alert names its remedy.
-- Each value on the page of limits equals the constant that its row names.
+- Each value on the page of limits equals the constant that its row names. So does each figure
+  that figures.toml lists.
+- The commands in the manual and in the program's messages take tokens from files.
 - Each relative link in a Markdown file leads to an existing file and heading.
 - docs/README.md lists every page once, except the runbooks, which the incident page lists, and
   the internals, which have their own index.
@@ -29,6 +31,7 @@ import re
 import subprocess
 import sys
 import tomllib
+from collections.abc import Iterator
 
 import yaml
 
@@ -40,6 +43,7 @@ INTERNALS_INDEX_PAGE = INTERNALS + "README.md"
 INCIDENT_PAGE = "docs/how-to/troubleshooting.md"
 RUNBOOKS = "docs/runbooks/"
 LIMITS_PAGE = "docs/reference/limits.md"
+FIGURES = "tests/lint/figures.toml"
 SETTINGS_PAGE = "docs/reference/configuration.md"
 FIELDS_PAGE = "docs/reference/agent.md"
 DIFFERENCES_PAGE = "docs/reference/differences.md"
@@ -60,6 +64,7 @@ HISTORY_PAGES = (
     "docs/reference/stability.md",
 )
 ALERT_RULES = "docs/how-to/alerts.yml"
+TOKEN_GUIDE = "docs/how-to/deploy.md#pass-a-token"
 WRITE_COMMAND = "tests/lint/check_docs.py --write"
 STRING_LITERALS = r'(?:"(?:[^"\\]|\\.)*"\s*)+'
 
@@ -511,7 +516,7 @@ def value_of(constant):
 # --- Limits ---
 
 BYTES = {"bytes": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
-SECONDS = {"s": 1, "minutes": 60, "hours": 3600}
+SECONDS = {"s": 1, "seconds": 1, "m": 60, "minutes": 60, "hours": 3600}
 # The unit in a constant's name -> the units that the page may use for it.
 UNITS = {
     "BYTES": BYTES,
@@ -519,6 +524,27 @@ UNITS = {
     "MS": {unit: factor * 10**3 for unit, factor in SECONDS.items()},
     "NS": {unit: factor * 10**9 for unit, factor in SECONDS.items()},
 }
+FIGURE = r"\d+(?:,\d{3})*(?: ?(?:%s)\b)?" % "|".join([*BYTES, *SECONDS, "days"])
+
+
+def check_figure(page: str, name: str, shown: str) -> Iterator[str]:
+    """Compares a text such as "64 KiB" with the constant `name`."""
+    constant = find_constant(name)
+    units = next((UNITS[word] for word in name.split("_") if word in UNITS), {"": 1})
+    figure = re.fullmatch(r"(\d+) ?(\w*)", shown.replace(",", ""))
+    if constant is None:
+        yield "%s: %s is not in the code" % (page, name)
+    elif (
+        not figure
+        or figure[2] not in units
+        or int(figure[1]) * units[figure[2]] != value_of(constant)
+    ):
+        yield "%s: %s is shown as %s, but the code says %s" % (
+            page,
+            name,
+            shown,
+            value_of(constant),
+        )
 
 
 def check_limits(page=LIMITS_PAGE):
@@ -527,22 +553,20 @@ def check_limits(page=LIMITS_PAGE):
     if not rows:
         yield "%s: no row names a constant" % page
     for shown, name in rows:
-        constant = find_constant(name)
-        units = next((UNITS[word] for word in name.split("_") if word in UNITS), {"": 1})
-        number, _, unit = shown.replace(",", "").partition(" ")
-        if constant is None:
-            yield "%s: %s is not in the code" % (page, name)
-        elif (
-            not number.isdigit()
-            or unit not in units
-            or int(number) * units[unit] != value_of(constant)
-        ):
-            yield "%s: %s is shown as %s, but the code says %s" % (
-                page,
-                name,
-                shown,
-                value_of(constant),
-            )
+        yield from check_figure(page, name, shown)
+
+
+def check_figures() -> Iterator[str]:
+    """Checks the limits that stand in sentences, or in other tables."""
+    for page, phrases in tomllib.loads(read(FIGURES)).items():
+        text = " ".join(read(page).split())
+        for name, phrase in phrases.items():
+            pattern = ("(%s)" % FIGURE).join(map(re.escape, phrase.split("{}")))
+            found = re.findall(pattern, text)
+            if not found:
+                yield "%s: %s no longer says '%s'" % (FIGURES, page, phrase)
+            for shown in found:
+                yield from check_figure(page, name, shown)
 
 
 # --- Links and paths ---
@@ -650,6 +674,45 @@ def check_old_versions():
         if page not in HISTORY_PAGES:
             for version in sorted(set(OLD_VERSION.findall(read(page)))):
                 yield "%s names version %s, which can no longer be in a site" % (page, version)
+
+
+# --- Tokens ---
+
+TOKEN_FOR_CURL = re.compile(r"""sed (['"])s/\^/X-Consul-Token: /\1""")
+# The ways that put a token into a process's arguments, or into a variable that patronictl obeys.
+OTHER_TOKENS = re.compile(
+    "|".join(
+        (
+            r"X-Consul-Token:",
+            r"Authorization: *Bearer",
+            r"--oauth2-bearer",
+            r"[?&]token=",
+            r"(?<![\w-])--?token[ =]",
+            r"(?<![\w-])--?secret[ =](?![@-])",
+            r"set-agent-token (?:-\S+ )*\w+ (?![@-])",
+            r"\$\((?:cat |<)[^)]*token",
+            r"CONSUL_HTTP_TOKEN=",
+        )
+    ),
+    re.I,
+)
+
+
+def messages_in(path: str) -> list[str]:
+    """Returns the strings of a C file that have several words, as a command has."""
+    pieces = re.findall(r"(?s)/\*.*?\*/|'(?:[^'\\]|\\.)'|(%s)" % STRING_LITERALS, read(path))
+    return [text for text in map(concatenate, pieces) if " " in text]
+
+
+def check_tokens() -> Iterator[str]:
+    """A command reads its token from a file, and sed pipes that file to curl as a header."""
+    scripts = [path for path in project_files() if re.fullmatch(r"(docs|server)/.*\.sh", path)]
+    texts = {path: [read(path)] for path in ["README.md", *manual_pages(), *scripts]}
+    texts |= {path: messages_in(path) for path in c_files() if "token" in read(path).lower()}
+    for path, parts in texts.items():
+        for text in parts:
+            for way in OTHER_TOKENS.findall(TOKEN_FOR_CURL.sub("", text)):
+                yield "%s passes a token with '%s'; see %s" % (path, way.strip(), TOKEN_GUIDE)
 
 
 # --- Tests ---
@@ -765,7 +828,7 @@ def main():
     )
     write = parser.parse_args().write
     checks = [check_settings(write), check_metrics(write), check_findings(write)]
-    checks += [check_alerts(write)]
+    checks += [check_alerts(write), check_figures(), check_tokens()]
     checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
     checks += [check_named_tests(), check_guarantees(), check_mutants(), check_later_release()]
     checks += [check_index(), check_architecture(), check_size(), check_old_versions()]

@@ -123,6 +123,11 @@ def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
         (check_docs.check_index, INDEX_PAGE, r"- \[Try it.*\n", r"\g<0>\g<0>", "more than once"),
         (check_docs.check_index, check_docs.INCIDENT_PAGE, "/paused.md", "", "does not list"),
         (check_docs.check_limits, LIMITS_PAGE, r"4096(?= \| `AGENT)", "4095", "code says 4096"),
+        (check_docs.check_figures, LIMITS_PAGE, "has 192 MiB", "has 193 MiB", "shown as 193 MiB"),
+        (check_docs.check_figures, LIMITS_PAGE, "has 192 MiB", "has 192 KiB", "shown as 192 KiB"),
+        (check_docs.check_figures, LIMITS_PAGE, "has 192 MiB", "has much", "no longer says"),
+        (check_docs.check_figures, SETTINGS_PAGE, '"2m"', '"2s"', "code says 120000"),
+        (check_docs.check_tokens, FINDINGS_TABLE, "Check NTP", 'Run a -to" "ken=x', "'-token='"),
         (check_docs.check_size, "README.md", "^", "word " * 701, "README.md has"),
         (check_docs.check_old_versions, LIMITS_PAGE, "^", "Since 1.1.0. ", "names version 1.1.0"),
         (check_docs.check_architecture, ARCHITECTURE_PAGE, "`kv_lock`", "`kv_gone`", "kv_gone is"),
@@ -133,6 +138,26 @@ def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
 )
 def test_a_wrong_entry_is_reported(monkeypatch, check, path, pattern, replacement, message):
     assert message in problems_after(monkeypatch, check, path, pattern, replacement)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    "command",
+    [
+        'curl -H "X-Consul-Token: $secret" $url',
+        'curl -H "Authorization: Bearer SECRET" $url',
+        "curl --oauth2-bearer SECRET $url",
+        'curl "$url?raw&token=SECRET"',
+        'curl -H "$name: $(cat operator.token)" $url',
+        "proconsul members -token SECRET",
+        "proconsul acl token create -secret=SECRET",
+        "proconsul acl set-agent-token dns SECRET",
+        "env CONSUL_HTTP_TOKEN=SECRET proconsul members",
+    ],
+)
+def test_a_token_in_the_arguments_is_reported(monkeypatch, command):
+    problems = problems_after(monkeypatch, check_docs.check_tokens, "README.md", "^", command)
+    assert "README.md passes a token" in problems
 
 
 def test_a_new_page_must_be_in_the_index(monkeypatch):

@@ -700,8 +700,8 @@ OTHER_TOKENS = re.compile(
 
 def messages_in(path: str) -> list[str]:
     """Returns the strings of a C file that have several words, as a command has."""
-    pieces = re.findall(r"(?s)/\*.*?\*/|'(?:[^'\\]|\\.)'|(%s)" % STRING_LITERALS, read(path))
-    return [text for text in map(concatenate, pieces) if " " in text]
+    literals = re.findall(r"(?s)/\*.*?\*/|'(?:[^'\\]|\\.)'|(%s)" % STRING_LITERALS, read(path))
+    return [text for text in map(concatenate, literals) if " " in text]
 
 
 def check_tokens() -> Iterator[str]:

@@ -42,6 +42,11 @@ def expect(app, *members):
     wait_for("the answer %s" % addresses, lambda: app.addresses(MASTER_NAME) == addresses)
 
 
+def enable_failsafe_mode(cluster):
+    cluster.configure(failsafe_mode=True)
+    wait_for("the list of members", lambda: cluster.key("failsafe").count("http") == 2)
+
+
 def test_an_agent_without_servers_follows_a_switchover(cluster, app, primary):
     successor = next(member for member in cluster.members if member is not primary)
     app.host.filter("ip saddr %s drop" % cluster.site.servers[0].address)
@@ -52,26 +57,30 @@ def test_an_agent_without_servers_follows_a_switchover(cluster, app, primary):
 
 
 def test_a_holder_that_has_demoted_itself_is_omitted(cluster, app, primary):
+    """In failsafe_mode, nobody can foresee the demotion, so only Patroni's response shows it."""
     server = cluster.site.servers[0]
+    enable_failsafe_mode(cluster)
     cluster.configure(ttl=120)
     wait_for(
         "sessions with the longer TTL",
         lambda: [one["TTL"] for one in server.get_json("/v1/session/list")] == ["60.0s"] * 2,
     )
     primary = require("a healthy cluster", cluster.healthy)
+    replica = next(member for member in cluster.members if member is not primary)
     expect(app, primary)
+    replica.host.filter("ip saddr %s tcp dport 8008 drop" % primary.address)
     server.host.filter("ip saddr %s th dport 8300 drop" % primary.address)
     wait_for("the demotion", lambda: not primary.is_primary())
     expect(app)
     assert cluster.holder() is primary
     expect(server)
+    replica.host.filter()
     server.host.filter()
     require("a healthy cluster", cluster.healthy).request("PATCH", "/config", {"ttl": 20})
 
 
 def test_a_primary_in_failsafe_mode_keeps_its_name_without_its_agent(cluster, app, primary):
-    cluster.configure(failsafe_mode=True)
-    wait_for("the list of members", lambda: cluster.key("failsafe").count("http") == 2)
+    enable_failsafe_mode(cluster)
     primary.agent.kill()
     wait_for("the lock to expire", lambda: cluster.holder() is None, 180)
     expect(app, primary)

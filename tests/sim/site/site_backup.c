@@ -1,5 +1,6 @@
 /* Programs other than Patroni take locks and slots of a semaphore, and an operator changes tokens,
- * before and after a backup. Restoring it must bring back their data, and nothing else. */
+ * before and after a backup. Restoring it must bring back their data, and nothing else. An agent
+ * must replace the tags that the restore has brought back. */
 
 #include <inttypes.h>
 #include <jansson.h>
@@ -9,6 +10,7 @@
 #include "kv/util/macros.h"
 #include "kv/util/uuid.h"
 #include "server/base/json.h"
+#include "tests/sim/site/site_check.h"
 #include "tests/sim/site/site_fault.h"
 
 enum { PROGRAMS = 4, PROGRAM_HOSTS = 2, KEYS = 5, TOKENS = 3, STEPS = 30, ROUNDS = 6 };
@@ -231,10 +233,57 @@ static void transfer_soon(void *context)
     *running = false;
 }
 
+/* --- an agent's tags --- */
+
+/* Requires that the catalog soon shows the tag that was registered last. */
+static void await_tag(const char *tag)
+{
+    struct buffer response = {0};
+    char target[TEXT_BYTES];
+
+    (void)snprintf(target, sizeof(target), "/v1/catalog/service/worker?tag=%.32s", tag);
+    for (const uint64_t began = now;; thread_sleep(100 * MS)) {
+        operate("GET", target, SLICE_EMPTY, &response);
+        if (slice_starts_with(buffer_slice(&response), SLICE_LITERAL("[{"))) {
+            break;
+        }
+        if (now - began > CONVERGENCE) {
+            if (check_exceeds(CHECK_CATALOG, now - began)) {
+                fail("catalog: the worker lacks the tag %s, which its agent was given", tag);
+            }
+            break;
+        }
+    }
+    buffer_deinit(&response);
+}
+
+static void register_tag(const char *tag)
+{
+    char body[TEXT_BYTES];
+
+    (void)snprintf(body, sizeof(body),
+                   "{\"Name\":\"worker\",\"Tags\":[\"%s\"],\"EnableTagOverride\":true}", tag);
+    (void)http_call(site.applications->host, "PUT", "/v1/agent/service/register",
+                    slice_from_text(body), OPERATOR_TIMEOUT, NULL);
+    await_tag(tag);
+}
+
+/* Patroni's hosts cannot show this, because a restore leaves a node with a session as it is. */
+static void restore_old_tag(struct buffer *backup)
+{
+    register_tag("old");
+    operate("GET", "/v1/snapshot", SLICE_EMPTY, backup);
+    register_tag("new");
+    thread_sleep(pick(5 * SECOND, 15 * SECOND)); /* Other nodes may keep changing meanwhile. */
+    restore(backup);
+    await_tag("new");
+}
+
 void fault_backup(void)
 {
     struct buffer backup = {0};
 
+    restore_old_tag(&backup);
     for (unsigned round = 0; round < ROUNDS; round++) {
         work();
         json_t *saved = observe();

@@ -25,7 +25,7 @@
  *   power, get SIGTERM and are replaced, while snapshots are restored and syncs take up to 2 s.
  *   Only a minority is ever down, and the others must commit a write within 120 s.
  * - backup: With "backup", a restore changes no session, lock, semaphore or ACL, brings back the
- *   other keys, and sets MinQuorum only if there is none.
+ *   other keys, and sets MinQuorum only if there is none. An agent repairs its tags within 2 s.
  * - stale, passing: With "entries", no read or renewal misses an acknowledged change of its
  *   keys, session or token. Patroni's requests take less than a second beside repeated deletes.
  *   Only its writes wait for a long restore, and they succeed.

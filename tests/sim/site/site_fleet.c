@@ -13,6 +13,7 @@
 #include <string.h>
 
 #include "kv/catalog/catalog.h"
+#include "server/base/json.h"
 #include "server/cluster/reconcile/reconcile_rules.h"
 #include "server/consensus/consensus_internal.h"
 #include "session/session.h"
@@ -31,7 +32,7 @@ enum change { CHANGE_NOTHING, CHANGE_INSTALLATION, CHANGE_NAME, CHANGE_SWAP, CHA
 static struct machine {
     /* The node id of its agent, which is also the id of its service. Empty while it is unknown. */
     char id[UUID_TEXT_BYTES + 1];
-    bool listed;            /* The catalog has its node under that id. */
+    bool listed;            /* The catalog has its node under that id, with serfHealth. */
     uint64_t passing_since; /* 0 unless that node is passing too */
     bool live;              /* It must stay listed and passing. */
     bool held_back; /* Its node was critical at its start, and its agent cannot have synced. */
@@ -68,9 +69,12 @@ static void check_machine(struct store_txn *txn, const struct node *node)
     struct machine *machine = machine_of(node);
     const struct slice name = slice_from_text(node->host->name);
     struct catalog_node record;
+    struct catalog_check check;
 
+    /* An agent can register under a new name long before gossip lets it have that name. */
     machine->listed = catalog_node_find(txn, name, &record) &&
-                      slice_equal(record.id, slice_from_text(machine->id));
+                      slice_equal(record.id, slice_from_text(machine->id)) &&
+                      catalog_check_find(txn, name, SLICE_LITERAL(CATALOG_SERF_CHECK_ID), &check);
     const bool passing = machine->listed && is_passing(txn, name);
 
     (void)check_lasting(passing, &machine->passing_since);
@@ -347,13 +351,30 @@ static void change_leader(void)
     }
 }
 
-static void restore_backup(const struct buffer *backup)
+/* Destroys all sessions but Patroni's, which have names. Some belong to a machine's former node. */
+static void destroy_sessions(void)
 {
+    struct buffer response = {0};
+    char target[TEXT_BYTES];
+    const json_t *session;
+    size_t at;
+
     for (struct machine *machine = machines; machine < machines + HOSTS_MAX; machine++) {
         machine->ttl_session = machine->serf_session = (struct uuid){{0}};
     }
-    restore(backup);
-    thread_sleep(SETTLE_TIME);
+    operate("GET", "/v1/session/list", SLICE_EMPTY, &response);
+    json_t *sessions = json_loadb(response.data, response.size, 0, NULL);
+
+    json_array_foreach(sessions, at, session)
+    {
+        if (json_get_slice(session, "Name").size == 0) {
+            (void)snprintf(target, sizeof(target), "/v1/session/destroy/%s",
+                           json_get_text(session, "ID"));
+            operate("PUT", target, SLICE_EMPTY, NULL);
+        }
+    }
+    json_decref(sessions);
+    buffer_deinit(&response);
 }
 
 /* Blocks all gossip of a follower, which then reports every member as failed. Gossip would route
@@ -406,7 +427,12 @@ static void replace_machine(enum change change)
         stop_machine(one, false);
         thread_sleep(DETECTION_TIME);
     }
-    restore_backup(&backup);
+    /* A restore leaves a node with a session as it is. */
+    if (!one_in(3)) {
+        destroy_sessions();
+    }
+    restore(&backup);
+    thread_sleep(SETTLE_TIME);
     if (dies) {
         thread_sleep(DETECTION_TIME);
         start_machine(one, false);

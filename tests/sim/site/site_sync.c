@@ -508,6 +508,16 @@ static void restart_others(const struct node *primary, bool power)
     }
 }
 
+/* Restarts the standby's agent, but not its Patroni. The agent forgets when it last reached the
+ * primary, so that only the record is left. */
+static void restart_standby_agent(const struct node *primary)
+{
+    struct node *standby = &site.nodes[database_of(primary)->required->host->index];
+
+    node_kill(standby, false);
+    node_start(standby);
+}
+
 /* The session would expire 20 s after the election. */
 static void await_end_after_restart(uint64_t limit)
 {
@@ -541,6 +551,9 @@ void fault_absence(void)
     case 2: /* It is only cut off, and demotes itself almost as late as its settings allow. */
         site.failsafe = true;
         cut(primary, ~0U);
+        if (site.seed % 2 == 0) {
+            restart_standby_agent(primary);
+        }
         restart_others(primary, false);
         thread_sleep(9 * SECOND);
         site.failsafe = false;

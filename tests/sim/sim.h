@@ -199,6 +199,14 @@ struct sim_revert {
     uint64_t campaigns_from_ms; /* since when it may campaign, or UINT64_MAX */
 };
 
+/* For how long a server must refuse pre-votes after its start (see raft_new). */
+struct sim_refusal {
+    /* The times are on the server's clock. */
+    uint64_t until_ms;
+    uint64_t guarded_until_ms; /* until then, a lease may depend on the server */
+    unsigned leaderless;       /* the set of servers whose last position had no leader */
+};
+
 struct sim_node {
     raft_id id;
     struct raft *raft; /* NULL while the server is down */
@@ -220,6 +228,7 @@ struct sim_node {
     uint64_t down_until_ms; /* The server does not start before this time. */
     struct sim_rejoin rejoin;
     struct sim_revert revert;
+    struct sim_refusal refusal;
     enum raft_role role;
     raft_term term;
     raft_id vote;
@@ -755,7 +764,7 @@ const struct sim_seen *sim_seen_find(const struct sim *sim, raft_index index, ra
 /* Checks the log matching property for the newly appended entry at `index`. */
 void sim_check_append(struct sim *sim, size_t node, raft_index index);
 /* Checks that an outgoing message depends only on state that is already durable (Raft dissertation,
- * section 3.8). */
+ * section 3.8), and that it supports no election too soon after the server's start. */
 void sim_check_message(struct sim *sim, size_t node, const struct raft_message *message);
 /* Checks that a completed read is not stale, and passes the result to the waiting client, if
  * any. */

@@ -219,11 +219,38 @@ static void sim_check_apply(struct sim *sim, size_t node, const struct raft_upda
 
 /* --- steps --- */
 
+/* Shortens the refusal that follows a start once no server can have a leader. Ends it once the
+ * server has one itself. */
+static void sim_refusal_step(struct sim_node *server, const struct raft_event *event,
+                             const struct raft_update *update)
+{
+    const struct raft_configuration *configuration = raft_configuration(server->raft);
+    struct sim_refusal *refusal = &server->refusal;
+
+    if (update->leader != 0) {
+        refusal->until_ms = 0;
+    }
+    if (event->type != RAFT_EVENT_POSITION || refusal->until_ms <= refusal->guarded_until_ms) {
+        return;
+    }
+    refusal->leaderless &= ~(1U << event->peer);
+    refusal->leaderless |= (unsigned)(event->position->leader == 0) << event->peer;
+    for (size_t i = 0; i < configuration->count; i++) {
+        const raft_id id = configuration->servers[i].id;
+
+        if (id != server->id && (refusal->leaderless >> id & 1) == 0) {
+            return;
+        }
+    }
+    refusal->until_ms = refusal->guarded_until_ms;
+}
+
 void sim_check_update(struct sim *sim, size_t node, const struct raft_event *event,
                       const struct raft_update *update)
 {
     const struct sim_node *server = &sim->nodes[node];
 
+    sim_refusal_step(&sim->nodes[node], event, update);
     sim_require(sim, update->term >= server->term, "server %" PRIu64 ": term goes back",
                 server->id);
     if (update->term == server->term) {
@@ -389,9 +416,16 @@ static void sim_check_acknowledgement(struct sim *sim, size_t node,
 
 void sim_check_message(struct sim *sim, size_t node, const struct raft_message *message)
 {
-    const struct sim_disk *disk = &sim->nodes[node].disk;
+    const struct sim_node *server = &sim->nodes[node];
+    const struct sim_disk *disk = &server->disk;
 
     switch (message->type) {
+    case RAFT_PRE_VOTE_RESPONSE:
+        sim_require(sim,
+                    !message->granted ||
+                        sim_clock_shows(&server->clock, sim->now_ms) >= server->refusal.until_ms,
+                    "server %zu grants a pre-vote too soon after its start", node + 1);
+        break;
     case RAFT_VOTE_RESPONSE:
         sim_require(sim,
                     !message->granted || (disk->term == message->term && disk->vote == message->to),
@@ -410,7 +444,6 @@ void sim_check_message(struct sim *sim, size_t node, const struct raft_message *
         sim->nodes[node].offered_term = message->term;
         break;
     case RAFT_PRE_VOTE_REQUEST:
-    case RAFT_PRE_VOTE_RESPONSE:
     case RAFT_APPEND_REQUEST:
     case RAFT_SNAPSHOT_REQUEST:
         break;

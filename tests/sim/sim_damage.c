@@ -163,6 +163,15 @@ bool sim_damage_may_promote(const struct sim *sim, raft_id id)
     return server->rejoin.phase == REJOIN_NONE && server->disk.catch_up == RAFT_CAUGHT_UP;
 }
 
+/* Returns true if the server has the leader's last commit. With two histories, it may never. */
+static bool damage_follows(const struct sim_node *server, const struct sim_node *leader)
+{
+    const raft_index index = leader->commit_index;
+
+    return server->raft != NULL &&
+           raft_term_at(server->raft, index) == raft_term_at(leader->raft, index);
+}
+
 /* Promotes a server that has caught up, as autopilot does. */
 static void damage_promote(struct sim *sim)
 {
@@ -174,6 +183,11 @@ static void damage_promote(struct sim *sim)
     struct raft_configuration next = *raft_configuration(sim->nodes[leader].raft);
     struct raft_server *server = &next.servers[sim_between(sim, 0, next.count - 1)];
 
+    /* A reverted only voter must stay one for long enough to meet the other history. */
+    if (sim->options.rivals && sim->diverged &&
+        !damage_follows(&sim->nodes[server->id - 1], &sim->nodes[leader])) {
+        return;
+    }
     if (!server->voter && sim_damage_may_promote(sim, server->id)) {
         server->voter = true;
         sim_change_propose(sim, leader, &next);

@@ -500,9 +500,12 @@ static void sim_node_new_core(struct sim *sim, size_t node, struct raft_state *s
         options.context = sim->full->servers[node].wal;
         options.append_bytes_max = parameters->batch_max * SIM_ENTRY_BYTES;
     }
-    const int rc =
-        raft_new(&options, state, sim_clock_shows(&server->clock, sim->now_ms), &server->raft);
+    const uint64_t now_ms = sim_clock_shows(&server->clock, sim->now_ms);
+    const int rc = raft_new(&options, state, now_ms, &server->raft);
     sim_require(sim, rc == 0, "start: %s", raft_strerror(rc));
+    server->refusal = (struct sim_refusal){
+        .until_ms = now_ms + (state->term == 0 ? options.lease_guard_ms : options.election_ms),
+        .guarded_until_ms = now_ms + options.lease_guard_ms};
     server->life++;
     server->applied_index = state->commit_index;
     server->commit_index = state->commit_index;

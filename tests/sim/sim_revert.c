@@ -145,11 +145,28 @@ static size_t revert_prepare_loss(struct sim *sim)
     return SIM_NODES_MAX;
 }
 
+/* Returns true if a revert would make the first server the only voter again, while the others can
+ * go on without it. */
+static bool revert_restores_only_voter(const struct sim *sim)
+{
+    const struct sim_node *first = &sim->nodes[0];
+    const struct sim_log *image = &first->revert.image.log;
+    struct raft_configuration configuration = sim->configurations[0].configuration;
+
+    (void)sim_node_configuration(sim, image, image->count, &configuration);
+    return sim_voters(&configuration) == 1 && first->raft != NULL &&
+           sim_voters(raft_configuration(first->raft)) >= 3;
+}
+
 void sim_revert(struct sim *sim, size_t node)
 {
-    const bool aims = sim->options.rivals && !sim->diverged;
+    const bool may_aim = sim->options.rivals && !sim->diverged;
+    const bool isolates = may_aim && revert_restores_only_voter(sim) && sim_chance(sim, 5000);
+    const bool aims = may_aim && !isolates;
 
-    if (aims) {
+    if (isolates) {
+        node = 0;
+    } else if (aims) {
         node = revert_prepare_loss(sim);
     }
     if (node == SIM_NODES_MAX) {
@@ -159,7 +176,7 @@ void sim_revert(struct sim *sim, size_t node)
     /* Every second run has one revert at most, and is required to recover. */
     const bool may_revert = sim->options.seed % 2 == 0 || sim->stats.reverts == 0;
 
-    if (server->revert.image.term == 0 || !may_revert || (!aims && sim_chance(sim, 3333))) {
+    if (server->revert.image.term == 0 || !may_revert || (!may_aim && sim_chance(sim, 3333))) {
         revert_take_image(sim, node);
         return;
     }
@@ -176,6 +193,12 @@ void sim_revert(struct sim *sim, size_t node)
     sim->stats.reverts++;
     if (aims) {
         revert_pause_intact(sim);
+    }
+    /* An only voter elects itself if it hears of no other server. */
+    for (size_t i = 0; isolates && i < sim->parameters.node_count; i++) {
+        for (size_t k = 0; k < sim->parameters.node_count; k++) {
+            sim->blocked[i][k] = (i == node) != (k == node);
+        }
     }
     /* The worst case is that the servers which lack the latest writes all start together. */
     const bool together = aims || sim_chance(sim, 5000);

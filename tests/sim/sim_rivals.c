@@ -13,8 +13,9 @@
  * the leader that reported its loss. A snapshot can still replace a committed term unnoticed.
  *
  * --rivals makes two histories meet more often. It reverts a server while a minority is down,
- * and pauses the servers that have the lost writes. It adds power failures and unequal election
- * timeouts. Half of its runs also require progress while a minority stays down. */
+ * and pauses the servers that have the lost writes. It also reverts a former only voter, and cuts
+ * it off. It adds power failures and unequal election timeouts. Half of its runs also require
+ * progress while a minority stays down. */
 
 #include <inttypes.h>
 

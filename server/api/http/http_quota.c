@@ -4,8 +4,9 @@
  * A new connection counts in the general share, whose size is limits.http_max_conns_per_client. Its
  * first blocking query moves it to the larger watch share. It stays there, because such a client
  * sends its next blocking query as soon as the previous one returns. Each HTTP/2 stream counts like
- * a connection, and starts in the watch share. Large request bodies always need a slot in the
- * general share, which therefore still limits the memory for them.
+ * a connection, and starts in the watch share. If that is full, it may use half of the general
+ * share. Large request bodies always need a slot in the general share, which therefore still limits
+ * the memory for them.
  *
  * A request for another datacenter waits for seconds when the link fails, so it counts as a
  * blocking query.
@@ -294,8 +295,10 @@ static bool share_fits_request(struct http_conn *conn)
         return share_enter(conn, HTTP_SHARE_WATCH);
     }
     if (!request_may_block(request)) {
+        /* Only an HTTP/2 stream has no slot yet. Any number of them may wait for memory
+         * (http_room.c), and they must leave slots for new connections. */
         return conn->share != HTTP_SHARE_NONE || share_enter(conn, HTTP_SHARE_WATCH) ||
-               share_enter(conn, HTTP_SHARE_GENERAL);
+               (half_free && share_enter(conn, HTTP_SHARE_GENERAL));
     }
     /* Patroni watches its leader key. So that it still can when another program has filled the
      * watch share, queries for keys may use up to half of the general share. */

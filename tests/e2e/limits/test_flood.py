@@ -100,13 +100,6 @@ def test_http_2_holds_bounded_memory(ca, kind):
         server = cluster.servers[0]
         server.store("large", "x" * 60_000)
         before = peak_mib(server)
-
-        def connect():
-            plain = floods.connect(server, floods.HTTPS_PORT)
-            return stack.enter_context(ca.context().wrap_socket(plain))
-
-        # Waiting streams count against the limits of their address, which then gets no connection.
-        earlier = connect() if kind == "responses" else None
         for _ in range(3):
             # The server may close a connection once this address has exceeded its budget.
             with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
@@ -121,9 +114,9 @@ def test_http_2_holds_bounded_memory(ca, kind):
                         pass
         wait_for("the refusal", lambda: "HTTP port because " + REFUSAL in server.log(), 60)
         # A small request over HTTP/1.1 is not charged to the address.
-        link = earlier or connect()
-        link.sendall(b"GET /v1/kv/large HTTP/1.1\r\nHost: x\r\n\r\n")
-        assert link.recv(12) == b"HTTP/1.1 200"
+        with ca.context().wrap_socket(floods.connect(server, floods.HTTPS_PORT)) as link:
+            link.sendall(b"GET /v1/kv/large HTTP/1.1\r\nHost: x\r\n\r\n")
+            assert link.recv(12) == b"HTTP/1.1 200"
         assert peak_mib(server) - before < HEAP_FACTOR * PEER_MIB
 
 

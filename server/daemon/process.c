@@ -46,7 +46,7 @@ enum {
     PROCESS_PAD_BYTES = 1 << 17, /* The heap grows by at least this much at a time. */
     /* process_trim leaves this much at the top of the heap, which is enough for a health check. */
     PROCESS_SPARE_BYTES = 1 << 15,
-    /* The most free heap that process_trim returns on the event loop. That takes a few
+    /* The most newly freed heap that process_trim returns on the event loop. That takes a few
      * milliseconds. A worker returns more, in chunks of the second size. */
     PROCESS_TRIM_BYTES_MAX = 32 << 20,
     PROCESS_CHUNK_BYTES = 256 << 10,
@@ -87,16 +87,18 @@ void process_enlarge_pool(void)
 /* The job of process_trim. Only the event loop uses `running`. */
 static struct {
     uv_work_t request;
-    size_t free_bytes;
+    size_t free_bytes; /* at the last call, including the pages that are returned already */
     bool running;
 } process_trimmer;
 
 /* malloc_trim holds the heap's lock while the kernel frees the pages, so on any thread it would
  * stop the event loop. This function first takes the free memory in chunks, and drops their pages
- * without that lock. Little is then left for malloc_trim. */
+ * without that lock. Little is then left for malloc_trim. It stops once a chunk has enlarged the
+ * heap, because the rest of the free memory is then in smaller blocks. */
 static void process_on_trim(uv_work_t *request)
 {
     const size_t page = (size_t)sysconf(_SC_PAGESIZE);
+    const uintptr_t heap_end = (uintptr_t)sbrk(0);
     void **last = NULL; /* Each chunk begins with a pointer to the previous one. */
 
     (void)request;
@@ -108,6 +110,9 @@ static void process_on_trim(uv_work_t *request)
         }
         *chunk = last;
         last = chunk;
+        if ((uintptr_t)chunk + PROCESS_CHUNK_BYTES > heap_end) {
+            break;
+        }
         /* Only whole pages after the pointer belong to the chunk alone. */
         const size_t skipped = page - (uintptr_t)(chunk + 1) % page + sizeof(*chunk);
 
@@ -137,8 +142,10 @@ void process_trim(uv_loop_t *loop)
     if (process_trimmer.running) {
         return;
     }
+    const size_t returned_bytes = process_trimmer.free_bytes;
+
     process_trimmer.free_bytes = mallinfo2().fordblks;
-    if (process_trimmer.free_bytes <= PROCESS_TRIM_BYTES_MAX) {
+    if (process_trimmer.free_bytes <= returned_bytes + PROCESS_TRIM_BYTES_MAX) {
         (void)malloc_trim(PROCESS_SPARE_BYTES);
         return;
     }

@@ -148,8 +148,8 @@ int cli_fail_diagnosis(const struct cli_call *call, const char *action, int stat
                  "hosts, and run `proconsul join ADDRESS` here. The agent's log names the address\n"
                  "and the clusters. See docs/how-to/recovery.md#agents-that-wait.";
     } else if (status == 404) {
-        reason = "the agent or server that responded runs Consul or an older version";
-        advice = "Use -http-addr to ask a server that has been upgraded.";
+        reason = "the agent or server that responded runs Consul";
+        advice = "Use -http-addr to ask a server that runs Proconsul.";
     } else if (status == 403) {
         advice = "This command needs a token with operator:read, and read access to the clusters.";
     } else if (status == 200) {

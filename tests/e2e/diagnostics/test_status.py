@@ -1,6 +1,7 @@
 """Tests `proconsul status`, the summary of `proconsul explain`, and the metrics of each cluster."""
 import concurrent.futures
 import contextlib
+import http.server
 import json
 import os
 import pathlib
@@ -8,6 +9,7 @@ import pty
 import re
 import subprocess
 import termios
+import threading
 import time
 
 import pytest
@@ -511,3 +513,19 @@ def test_a_dead_host_hides_no_remedy_and_a_new_leader_keeps_the_metrics():
         last.kill()
         last.start()
         wait_for("the restart", lambda: "1 of 3 up, no leader" in last.cli("status").stdout, 60)
+
+
+@pytest.mark.default
+@pytest.mark.parametrize("command", ["status", "doctor"])
+def test_an_agent_without_the_endpoint_is_said_to_run_consul(command):
+    class Consul(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_error(404)
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Consul) as agent:
+        threading.Thread(target=agent.serve_forever, args=[0.01], daemon=True).start()
+        address = "-http-addr=127.0.0.1:%d" % agent.server_port
+        done = run_program([BINARY, command, address, "-format=json"])
+        agent.shutdown()
+    assert done.returncode == 3
+    assert json.loads(done.stdout)["Error"] == "the agent or server that responded runs Consul"

@@ -7,7 +7,6 @@
 #include <fts.h>
 #include <limits.h>
 #include <openssl/err.h>
-#include <openssl/hmac.h>
 #include <openssl/ssl.h>
 #include <openssl/x509v3.h>
 #include <stdio.h>
@@ -18,37 +17,10 @@
 
 #include "kv/util/macros.h"
 #include "server/net/tls_check.h"
+#include "server/net/tls_internal.h"
 #include "server/net/tls_ticket.h"
 
-struct tls_context {
-    SSL_CTX *ssl;
-    X509_STORE *agents; /* The CAs of tls_context_accept_agents, or NULL. */
-    bool builds_chain;  /* The certificate's file has no intermediate CAs; see tls_build_chain. */
-};
-
-struct tls {
-    SSL *ssl;
-    BIO *in;            /* Encrypted input. Owned by `ssl`. */
-    BIO *out;           /* Encrypted output. Owned by `ssl`. */
-    X509_STORE *agents; /* A reference to tls_context.agents in a server session, or NULL. */
-    bool agent;         /* The peer's certificate is signed by one of `agents`. */
-    bool begun;         /* Some input has arrived. */
-    /* The client sent plain HTTP, and the error response has not been sent yet. */
-    bool spoken_to_in_http;
-    bool offers_h2;
-    bool offers_tickets;
-    bool for_check; /* The session is from tls_check_new. */
-    /* If this side must prove after the handshake that it has the pre-shared key (tls_prove), the
-     * byte that it sends before that proof. Otherwise 0. */
-    uint8_t mark;
-    const struct tls_keys *keys;
-    /* The identity under which a client offers its pre-shared key in the handshake. It is derived
-     * from the key. */
-    unsigned char identity[TLS_PROOF_BYTES];
-    struct errmsg problem;
-};
-
-static int tls_context_fail(struct errmsg *err, const char *what, const char *path)
+int tls_context_fail(struct errmsg *err, const char *what, const char *path)
 {
     const unsigned long code = ERR_peek_error();
     const char *reason =
@@ -183,9 +155,7 @@ static int tls_context_limit(SSL_CTX *ssl, const struct tls_options *options, st
     return rc;
 }
 
-/* Refuses to supply a key passphrase. OpenSSL's default would prompt on the terminal and block the
- * process. */
-static int tls_no_password(char *out, int size, int writing, void *context)
+int tls_no_password(char *out, int size, int writing, void *context)
 {
     (void)out;
     (void)size;
@@ -293,110 +263,6 @@ void tls_context_free(struct tls_context *context)
         X509_STORE_free(context->agents);
         free(context);
     }
-}
-
-/* --- certificates of auto_encrypt --- */
-
-static BIO *pem_open(struct slice text)
-{
-    return text.size > 0 && text.size <= INT_MAX ? BIO_new_mem_buf(text.data, (int)text.size)
-                                                 : NULL;
-}
-
-/* Adds the certificates in `pem` to `store` and returns their number. Damaged ones are skipped. */
-static size_t store_add(X509_STORE *store, struct slice pem)
-{
-    BIO *in = pem_open(pem);
-    size_t count = 0;
-
-    while (in != NULL && BIO_eof(in) == 0) {
-        X509 *certificate = PEM_read_bio_X509(in, NULL, tls_no_password, NULL);
-
-        count += certificate != NULL && X509_STORE_add_cert(store, certificate) == 1;
-        X509_free(certificate);
-    }
-    BIO_free(in);
-    ERR_clear_error();
-    return count;
-}
-
-/* Returns the remaining certificates of `in` as an owned list, or NULL if memory runs out. */
-static STACK_OF(X509) * chain_read(BIO *in)
-{
-    STACK_OF(X509) *chain = sk_X509_new_null();
-    X509 *next;
-
-    while (chain != NULL && (next = PEM_read_bio_X509(in, NULL, tls_no_password, NULL)) != NULL) {
-        if (sk_X509_push(chain, next) <= 0) {
-            X509_free(next);
-            sk_X509_pop_free(chain, X509_free);
-            return NULL;
-        }
-    }
-    ERR_clear_error(); /* OpenSSL reports the end of the text as an error. */
-    return chain;
-}
-
-int tls_context_use(struct tls_context *context, struct slice certificate, struct slice key,
-                    struct errmsg *err)
-{
-    BIO *certificate_in = pem_open(certificate), *key_in = pem_open(key);
-    X509 *parsed = certificate_in == NULL
-                       ? NULL
-                       : PEM_read_bio_X509(certificate_in, NULL, tls_no_password, NULL);
-    EVP_PKEY *pair =
-        key_in == NULL ? NULL : PEM_read_bio_PrivateKey(key_in, NULL, tls_no_password, NULL);
-    STACK_OF(X509) *chain = parsed == NULL ? NULL : chain_read(certificate_in);
-    const bool good = chain != NULL && pair != NULL &&
-                      SSL_CTX_use_cert_and_key(context->ssl, parsed, pair, chain, 1) == 1;
-
-    if (good) {
-        context->builds_chain = false;
-    }
-    sk_X509_pop_free(chain, X509_free);
-    X509_free(parsed);
-    EVP_PKEY_free(pair);
-    BIO_free(certificate_in);
-    BIO_free(key_in);
-    return good ? 0 : tls_context_fail(err, "cannot use", "the issued certificate");
-}
-
-int tls_context_trust(struct tls_context *context, struct slice cas, struct errmsg *err)
-{
-    return store_add(SSL_CTX_get_cert_store(context->ssl), cas) > 0
-               ? 0
-               : errmsg_set(err, -1, "the server sent no CA certificate");
-}
-
-int tls_context_accept_agents(struct tls_context *context, struct slice cas, struct errmsg *err)
-{
-    X509_STORE *store = X509_STORE_new();
-
-    if (store == NULL) {
-        return errmsg_set(err, -1, "out of memory");
-    }
-    (void)X509_STORE_set_flags(store, X509_V_FLAG_PARTIAL_CHAIN); /* Cannot fail. */
-    (void)store_add(store, cas); /* An empty store accepts nobody. */
-    X509_STORE_free(context->agents);
-    context->agents = store;
-    return 0;
-}
-
-void tls_context_write_authorities(const struct tls_context *context, struct buffer *out)
-{
-    STACK_OF(X509) *all = X509_STORE_get1_all_certs(SSL_CTX_get_cert_store(context->ssl));
-    BIO *pem = BIO_new(BIO_s_mem());
-    char *text = NULL;
-
-    out->failed |= all == NULL || pem == NULL;
-    for (int i = 0; !out->failed && i < sk_X509_num(all); i++) {
-        out->failed = PEM_write_bio_X509(pem, sk_X509_value(all, i)) != 1;
-    }
-    const long size = out->failed ? 0 : BIO_get_mem_data(pem, &text);
-
-    buffer_append(out, text, (size_t)size);
-    BIO_free(pem);
-    sk_X509_pop_free(all, X509_free);
 }
 
 /* --- properties and sessions --- */
@@ -700,129 +566,6 @@ bool tls_is_h2(const struct tls *tls)
 
     SSL_get0_alpn_selected(tls->ssl, &name, &size);
     return size == 2 && memcmp(name, "h2", 2) == 0;
-}
-
-/* --- pre-shared keys: a separate key is derived for each purpose with HMAC-SHA-256 --- */
-
-#define TLS_USE_IDENTITY SLICE_LITERAL("proconsul key identity")
-#define TLS_USE_SESSION SLICE_LITERAL("proconsul pre-shared key")
-
-static bool key_derive(struct slice key, struct slice use, unsigned char out[TLS_PROOF_BYTES])
-{
-    return key.size > 0 && HMAC(EVP_sha256(), key.data, (int)key.size,
-                                (const unsigned char *)use.data, use.size, out, NULL) != NULL;
-}
-
-/* Searches for the key that yields `derived` when it is derived for the purpose `use`. Returns that
- * key, or an empty slice if none matches. */
-static struct slice key_find(const struct tls_keys *keys, struct slice use, const void *derived)
-{
-    unsigned char ours[TLS_PROOF_BYTES];
-    struct slice key;
-
-    for (size_t i = 0; key_derive(key = keys->at(keys->context, i), use, ours); i++) {
-        if (CRYPTO_memcmp(ours, derived, sizeof(ours)) == 0) {
-            return key;
-        }
-    }
-    return SLICE_EMPTY;
-}
-
-/* Returns a new PSK session that the caller owns, or NULL if `key` is empty or memory runs out. */
-static SSL_SESSION *key_session(SSL *ssl, struct slice key)
-{
-    static const unsigned char aes_128_gcm_sha256[] = {0x13, 0x01};
-    unsigned char secret[TLS_PROOF_BYTES];
-    SSL_SESSION *session = key_derive(key, TLS_USE_SESSION, secret) ? SSL_SESSION_new() : NULL;
-
-    if (session != NULL &&
-        (SSL_SESSION_set1_master_key(session, secret, sizeof(secret)) != 1 ||
-         SSL_SESSION_set_cipher(session, SSL_CIPHER_find(ssl, aes_128_gcm_sha256)) != 1 ||
-         SSL_SESSION_set_protocol_version(session, TLS1_3_VERSION) != 1)) {
-        SSL_SESSION_free(session);
-        session = NULL;
-    }
-    return session;
-}
-
-static int key_on_offer(SSL *ssl, const EVP_MD *digest, const unsigned char **identity,
-                        size_t *size, SSL_SESSION **session)
-{
-    struct tls *tls = SSL_get_app_data(ssl);
-    const struct slice key = tls->keys->at(tls->keys->context, 0);
-
-    /* Only one cipher suite is offered, so there is no need to check which digest OpenSSL asks
-     * for. */
-    (void)digest;
-    *identity = tls->identity;
-    *size = sizeof(tls->identity);
-    *session = key_derive(key, TLS_USE_IDENTITY, tls->identity) ? key_session(ssl, key) : NULL;
-    return *session != NULL;
-}
-
-static int key_on_offered(SSL *ssl, const unsigned char *identity, size_t size,
-                          SSL_SESSION **session)
-{
-    const struct tls *tls = SSL_get_app_data(ssl);
-
-    *session = size == TLS_PROOF_BYTES
-                   ? key_session(ssl, key_find(tls->keys, TLS_USE_IDENTITY, identity))
-                   : NULL;
-    return *session != NULL;
-}
-
-/* A peer without the pre-shared key cannot fall back to certificates, because `context` has no
- * certificate and trusts no CA. */
-struct tls *tls_keyed_new(struct tls_context *context, const struct tls_keys *keys, bool connects)
-{
-    struct tls *tls =
-        connects ? tls_client_new(context, NULL, false) : tls_server_new(context, TLS_CALLERS_ANY);
-
-    if (tls == NULL || SSL_set_min_proto_version(tls->ssl, TLS1_3_VERSION) != 1 ||
-        SSL_set_ciphersuites(tls->ssl, "TLS_AES_128_GCM_SHA256") != 1) {
-        tls_session_free(tls);
-        return NULL;
-    }
-    tls->keys = keys;
-    SSL_set_psk_use_session_callback(tls->ssl, key_on_offer);
-    SSL_set_psk_find_session_callback(tls->ssl, key_on_offered);
-    return tls;
-}
-
-/* Exports a secret that only the two ends of this session know (RFC 5705). */
-static bool tls_export(const struct tls *tls, char out[TLS_PROOF_BYTES])
-{
-    static const char label[] = "EXPERIMENTAL proconsul key proof";
-
-    return SSL_export_keying_material(tls->ssl, (unsigned char *)out, TLS_PROOF_BYTES, label,
-                                      sizeof(label) - 1, NULL, 0, 0) == 1;
-}
-
-void tls_prove(struct tls *tls, uint8_t mark, const struct tls_keys *keys)
-{
-    tls->mark = mark;
-    tls->keys = keys;
-}
-
-static int tls_send_proof(struct tls *tls)
-{
-    unsigned char proof[1 + TLS_PROOF_BYTES] = {tls->mark};
-    char bound[TLS_PROOF_BYTES];
-
-    if (!tls_export(tls, bound) || !key_derive(tls->keys->at(tls->keys->context, 0),
-                                               slice_from(bound, sizeof(bound)), proof + 1)) {
-        return UV_ENOMEM;
-    }
-    return tls_write(tls, (const char *)proof, sizeof(proof));
-}
-
-bool tls_proof_valid(const struct tls *tls, const struct tls_keys *keys,
-                     const char proof[TLS_PROOF_BYTES])
-{
-    char bound[TLS_PROOF_BYTES];
-
-    return tls_export(tls, bound) &&
-           key_find(keys, slice_from(bound, sizeof(bound)), proof).size > 0;
 }
 
 /* --- data transfer --- */

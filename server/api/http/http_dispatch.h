@@ -4,6 +4,7 @@
 /* The way of a parsed request to its handler, and of the response back to the connection. */
 
 #include "server/api/http/http_internal.h"
+#include "server/cluster/forward/upstream.h"
 
 /* --- http_request.c --- */
 /* Decodes the request target into path and parameters. Returns 0, 400 if the path is missing or
@@ -36,9 +37,33 @@ bool http_archive_admit(struct http_request *request);
 void http_archive_release(struct http_conn *conn);
 void http_reply_too_large(struct http_request *request, uint64_t bytes);
 
-/* --- http_acl.c --- */
+/* --- http_token.c --- */
 /* Fills request->caller from the token cache or the local store, without asking another server. */
 void http_acl_identify(struct http_request *request);
+/* Releases the request's reference to its token. */
+void http_acl_release(struct http_request *request);
+/* Empties the token cache. */
+void http_acl_forget_tokens(struct http_server *http);
+void http_acl_close(struct http_server *http);
+/* Like http_acl_identify, for the borrowed `secret`. http_check_token reports a failure. */
+void http_token_resolve(struct http_request *request, struct slice secret);
+/* Brings the permissions of the request's token up to date, without asking another server. */
+void http_token_refresh(struct http_request *request);
+/* Returns true if the token cache has permissions for `secret`, even expired ones. */
+bool http_token_is_cached(struct http_server *http, struct slice secret);
+/* Returns true if a client agent must ask a server for the permissions of the request's token. */
+bool http_token_needs_server(const struct http_request *request);
+/* Requests the permissions of the request's token. Returns NULL if memory runs out. */
+struct upstream_call *http_token_fetch(const struct http_request *request, upstream_done done,
+                                       void *context);
+/* Gives the request the permissions that a server returned. If the server did not respond, applies
+ * acl.down_policy. */
+void http_token_take_response(struct http_request *request,
+                              const struct upstream_response *response);
+/* Gives this agent's own site token a host's permissions, if it has none yet. */
+void http_token_presume_host(struct http_request *request);
+
+/* --- http_acl.c --- */
 /* Responds with 500 and returns false if the token's permissions could not be read. Such a token
  * must not pass for an unknown one. Patroni demotes its primary on a denial, but repeats a request
  * that has failed. */
@@ -51,16 +76,11 @@ bool http_acl_must_authenticate(const struct http_request *request);
 /* Calls the route's handler if the caller is authorized. It may first have to wait for the leader
  * or, on a client agent, for a server to resolve the token. */
 void http_acl_dispatch(struct http_request *request);
-/* Releases the request's reference to its token. */
-void http_acl_release(struct http_request *request);
 /* Returns true if the request has a valid token other than the anonymous one. That may be an
  * agent's default token. Without ACLs, no request has one. */
 bool http_has_own_token(const struct http_request *request);
 /* Returns true if the response says when ACLs have hidden a part of it. */
 bool http_reports_hidden(const struct http_request *request);
-/* Empties the token cache. */
-void http_acl_forget_tokens(struct http_server *http);
-void http_acl_close(struct http_server *http);
 
 /* --- http_reply.c --- */
 /* Returns the value of the Date header, which is formatted at most once per second. */

@@ -355,7 +355,7 @@ struct http_server {
     uv_timer_t rest_timer;       /* Active while listings rest; see http_rest_after. */
     size_t relay_reserved_bytes; /* See relay_reserve. */
 
-    /* The cache of ACL tokens and their permissions, which http_acl.c manages. */
+    /* The cache of ACL tokens and their permissions, which http_token.c manages. */
     struct http_token *tokens[HTTP_TOKENS_MAX]; /* Token cache. Each entry holds a reference. */
     /* Watches the tokens, policies and roles in the store, so that the token cache stays
      * current. */

@@ -65,8 +65,8 @@ static bool feed_parse(const struct http_request *request, struct feed_request *
 
 void v1_feed(struct http_request *request)
 {
-    /* The subscription wakes the poll for changes to its names, and http_acl.c for a change of its
-     * token. A read can wait only if it has a watch. */
+    /* The subscription wakes the poll for changes to its names, and http_token.c for a change of
+     * its token. A read can wait only if it has a watch. */
     static const struct http_read_spec spec = {
         .watches = {{.topic = STORE_TOPIC_ACL}}, .watch_count = 1, .run = feed_run};
     struct feed_request parsed;

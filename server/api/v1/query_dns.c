@@ -20,7 +20,7 @@ struct watch_keys {
 
 /* Makes a blocking query wait for the token that filters its result, which may be stored in the
  * prepared query. If that token is unknown or can expire, the query waits for every token. The
- * changes that concern all tokens end the query in http_acl.c. */
+ * changes that concern all tokens end the query in http_token.c. */
 static void result_watch_token(struct http_request *request, const struct permissions *permissions)
 {
     struct watch_keys *keys = request->state;

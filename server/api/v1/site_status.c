@@ -15,6 +15,7 @@
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/gossip/membership.h"
 #include "server/state/patroni/patroni.h"
+#include "server/state/primary/claim.h"
 #include "session/session.h"
 
 enum { STATUS_CLUSTERS_MAX = 50 }; /* The worst clusters are listed, and the rest are counted. */
@@ -30,6 +31,7 @@ struct report {
     struct patroni_health worst; /* of the cluster that the first line is about */
     struct buffer worst_key;
     uint64_t worst_lock_ms; /* If its holder is down, the time until its lock expires, or else 0. */
+    bool may_omit;          /* The servers may have forgotten clusters that belong here. */
 };
 
 /* --- problems --- */
@@ -326,7 +328,7 @@ static void report_put_verdict(const struct report *report, struct buffer *text)
     if (counts->clusters == 0) {
         buffer_append_text(text, "No cluster is known.");
     } else if (counts->healthy == counts->clusters) {
-        buffer_printf(text, "Every cluster %s a primary%s.",
+        buffer_printf(text, "Every %scluster %s a primary%s.", report->may_omit ? "known " : "",
                       report_is_current(report) ? "has" : "had",
                       counts->standby > 0 ? " or a standby leader" : "");
     } else {
@@ -376,7 +378,7 @@ static const char *report_status(const struct report *report, const json_t *firs
         return json_get_text(first, "GroupSeverity");
     }
     if (report->worst.severity == PATRONI_OK &&
-        (report->scan.counts.hidden > 0 || !report_is_current(report))) {
+        (report->scan.counts.hidden > 0 || report->may_omit || !report_is_current(report))) {
         return "unknown";
     }
     return patroni_severity_of(&report->worst);
@@ -413,6 +415,10 @@ static void report_put_summary(const struct report *report, const json_t *first,
         buffer_printf(text, " This token may not see all of %u %s. Use monitoring.token.",
                       counts->hidden, counts->hidden == 1 ? "cluster" : "clusters");
     }
+    if (report->may_omit) {
+        buffer_append_text(text, " Some clusters may be missing, because the servers cannot keep "
+                                 "track of so many. Remove those that are unused.");
+    }
 }
 
 /* Returns the first line as an owned JSON string, or NULL if memory runs out. A cluster's name can
@@ -438,6 +444,8 @@ static void report_put(struct report *report, struct store_txn *txn, struct buff
     const bool whole_site = http_param_value(report->request, "cluster").size == 0;
     const uint64_t now_ms = wall_now_ms();
 
+    /* The status of a single cluster says nothing about others. A scope can cover several. */
+    report->may_omit = (whole_site || counts->clusters != 1) && claim_table_is_full(txn);
     if (whole_site) {
         report_add_findings(report, txn);
     }

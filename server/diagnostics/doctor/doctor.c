@@ -9,6 +9,7 @@
 #include "server/config/config.h"
 #include "server/consensus/consensus.h"
 #include "server/diagnostics/doctor/doctor_internal.h"
+#include "server/state/primary/claim.h"
 
 enum {
     STEP_MS = 1, /* The event loop serves other work between two steps. */
@@ -125,6 +126,10 @@ static void round_begin(struct doctor *doctor)
     doctor->was_current = doctor->was_current || round->current;
     doctor_read_begin(round, &txn);
     doctor_check_servers(&doctor->options, &txn, &round->findings);
+    if (claim_table_is_full(&txn)) {
+        doctor_add(&round->findings, DOCTOR_INCOMPLETE, (struct doctor_subject){.confirmed = true},
+                   "the servers cannot keep track of so many clusters, and may have missed some");
+    }
     doctor_read_end(round, &txn);
     if (!round->current) {
         doctor_add(&round->findings, DOCTOR_INCOMPLETE, (struct doctor_subject){0},

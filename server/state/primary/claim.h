@@ -17,6 +17,8 @@ enum { CLAIMS_CLUSTER_MAX = 128 };
 /* From that level on, a full table drops this many records at once, because it reads all records to
  * choose them. */
 enum { CLAIMS_DROPPED = 128 };
+/* With this many records, the table counts as full. It has more just after it has dropped some. */
+enum { CLAIMS_FULL = 8000 };
 
 /* The first byte of a record's key. A full table drops records in their order, so the values are
  * in ascending order of importance. */
@@ -61,6 +63,8 @@ bool claim_exists(struct store_txn *txn, enum claim_state state, struct slice pr
  * `txn`, `prefix` and `member`. Returns false if there is none. */
 bool claim_find(struct store_txn *txn, enum claim_state state, struct slice prefix,
                 struct slice member, struct claim *out);
+/* Returns true if the table is so full that it may have dropped the records of some clusters. */
+bool claim_table_is_full(struct store_txn *txn);
 /* Decodes a STORE_CLAIM record, from which `out` borrows. Returns false if it is malformed. */
 bool claim_decode(struct slice key, struct slice value, struct claim *out);
 /* Returns true if a STORE_CLAIM record from a backup is well-formed. */

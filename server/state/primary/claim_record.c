@@ -4,6 +4,7 @@
 
 #include "server/state/primary/claim_record.h"
 
+#include <assert.h>
 #include <stdlib.h>
 
 #include "kv/util/macros.h"
@@ -127,6 +128,13 @@ void claim_delete(struct store_txn *txn, const struct claim *claim)
 }
 
 /* --- making room --- */
+
+static_assert(CLAIMS_FULL < CLAIMS_MAX - CLAIMS_DROPPED, "a trimmed table must count as full");
+
+bool claim_table_is_full(struct store_txn *txn)
+{
+    return store_table_count(txn, STORE_CLAIM) >= CLAIMS_FULL;
+}
 
 /* Drops the first records, which are the least important ones, until one more fits. */
 static void claims_trim(struct store_txn *txn)

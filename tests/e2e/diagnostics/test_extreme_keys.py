@@ -206,6 +206,15 @@ def test_the_status_of_a_cluster_does_not_grow_with_its_keys():
         check_other_cluster_is_followed(server, other)
 
 
+def add_to_groups(server, name, session, groups, report):
+    """Makes `name` a member of this many groups of the cluster `odd`."""
+    value = base64.b64encode(json.dumps(report).encode()).decode()
+    lock = {"Verb": "lock", "Value": value, "Session": session}
+    keys = ["service/odd/%d/members/%s" % (group, name) for group in range(groups)]
+    for at in range(0, len(keys), 60):
+        server.call("PUT", "/v1/txn", [{"KV": lock | {"Key": key}} for key in keys[at:][:60]])
+
+
 def test_clusters_below_a_clusters_prefix_displace_no_other():
     """The groups of `odd` are more than the servers can record."""
     with Site(1, CONFIG) as site:
@@ -213,12 +222,27 @@ def test_clusters_below_a_clusters_prefix_displace_no_other():
         primary, _ = healthy(server, "odd")
         for member in healthy(server, "stopped"):
             member.expire()
-        value = base64.b64encode(json.dumps(MEMBER).encode()).decode()
-        lock = {"Verb": "lock", "Value": value, "Session": primary.session}
-        keys = ["%s/%d/members/pg1" % (primary.prefix, group) for group in range(9000)]
-        for at in range(0, len(keys), 60):
-            server.call("PUT", "/v1/txn", [{"KV": lock | {"Key": key}} for key in keys[at:][:60]])
+        add_to_groups(server, "pg1", primary.session, 9000, MEMBER)
         healthy(server, "young")
         found = clusters(server)
         assert 8000 < len(found) <= 8192
         assert {"service/%s/leader" % scope for scope in ("odd", "stopped", "young")} <= set(found)
+        assert "Some clusters may be missing" in server.get_json("/v1/operator/status")["Summary"]
+
+
+def test_status_and_doctor_say_that_a_full_table_may_lack_clusters():
+    """Each primary takes a record, so that doctor has fewer clusters to examine."""
+    with Site(1, CONFIG) as site:
+        server = site.servers[0]
+        healthy(server, "young")
+        path = "/v1/operator/status?cluster="
+        assert "may be missing" not in server.get_json(path)["Summary"]
+        for name in ("pg%d" % number for number in range(19)):
+            session = server.call("PUT", "/v1/session/create", {"Name": "odd-" + name})["ID"]
+            add_to_groups(server, name, session, 400, {"role": "primary", "state": "running"})
+        for name, may_omit in (("", True), ("odd", True), ("young", False)):
+            summary = server.get_json(path + name)["Summary"]
+            assert ("Some clusters may be missing" in summary) == may_omit
+        assert server.get_json(path + "forgotten")["Status"] == "unknown"
+        summaries = [one["Summary"] for one in run_doctor(server)["Findings"]]
+        assert any("cannot keep track of so many clusters" in one for one in summaries)

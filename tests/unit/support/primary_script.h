@@ -18,6 +18,7 @@
  *   denies NODE ID                  it gets the status 503
  *   replica NODE ID                 likewise, and the response reports a replica
  *   renewed NODE ID SESSION 0|1     like `keep`, for an instance whose check gets no response
+ *   timely NODE ID SESSION 0|1      like `keep`, for a holder; 0 means that its renewal is overdue
  *   session NAME NODE, end NAME     create or destroy a session; "#2" is not part of the name
  *   member KEY SESSION HOST [ROLE]  lock a member key; `rogue` does so without permission, and
  *                                   `local` with permission only for the session's node
@@ -26,10 +27,12 @@
  *   keep NODE ID SESSION 0|1        the leader's finding for an instance whose node has failed
  *   server NODE N, agent NODE N     gossip reports a server, or an agent registers, with the ID N
  *   swap NODE ID                    in one transaction, remove an instance and change the node's ID
+ *   flip NODE ID                    likewise, add an instance at 10.0.0.9 between two such changes
  *   gone NODE, left NODE            the leader removes a member, without or with its sessions
  *   pruned NODE 0|1                 expect whether the leader has nothing to remove from the node
  *   day N                           the leader ages the remembered ties
  *   noport                          from now on, connect_address has no port
+ *   journal                         from now on, the commands add entries to the journal
  *   api HOST                        from now on, api_url has this host instead of 127.0.0.1
  *   upgrade                         raise the feature level; every script starts with this step
  *   old                             as the first step instead, raise the level to that of 0.8.0
@@ -38,6 +41,7 @@
  *   save, restore                   take a backup, and restore it
  *   times N STEP                    repeat a step, with each "%" replaced by a counter
  *   ask TAG HOSTS                   expect these hosts; "-" is no tag or no host
+ *   noted KIND CAUSE HOLDER         expect these in the last journal entry of a tie; "-" is none
  *   flags NODE ID LETTERS           expect these flags (see run_flags), or "untied" */
 
 #include <stdio.h>
@@ -59,7 +63,7 @@ struct run {
     struct buffer command, log, backup;
     uint64_t record_count;
     uint64_t index;
-    bool no_port;
+    bool no_port, journaled;
     const char *api_host; /* or NULL */
     char *words[8];
 };
@@ -105,6 +109,14 @@ static void run_apply(struct run *run)
 {
     struct store_txn txn;
 
+    if (run->journaled) {
+        struct buffer plain = run->command;
+
+        run->command = (struct buffer){0};
+        command_encode_journaled(&run->command, &(struct journal_entry){.time_ms = 1},
+                                 buffer_slice(&plain));
+        buffer_deinit(&plain);
+    }
     store_write_begin(run->store, &txn);
     apply_in(&txn, ++run->index, buffer_slice(&run->command));
     commit(&txn);
@@ -236,21 +248,30 @@ static void encode_arrival(struct run *run, bool server)
     buffer_deinit(&checks);
 }
 
-static void encode_swap(struct run *run)
+static void add_id_change(struct buffer *ops, struct slice node, const char *id)
 {
+    txn_op_encode(ops, &(struct txn_op){.kind = TXN_NODE,
+                                        .verb = TXN_SET,
+                                        .node = {.id = slice_from_text(id),
+                                                 .name = node,
+                                                 .address = SLICE_LITERAL("10.9.9.9")}});
+}
+
+static void encode_transaction(struct run *run)
+{
+    struct txn_op op = {
+        .kind = TXN_SERVICE,
+        .verb = TXN_DELETE,
+        .service = {.node = word(run, 1), .id = word(run, 2), .name = SLICE_LITERAL("pg")}};
     struct buffer ops = {0};
 
-    txn_op_encode(&ops, &(struct txn_op){.kind = TXN_SERVICE,
-                                         .verb = TXN_DELETE,
-                                         .service = {.node = word(run, 1),
-                                                     .id = word(run, 2),
-                                                     .name = SLICE_LITERAL("pg")}});
-    txn_op_encode(
-        &ops, &(struct txn_op){.kind = TXN_NODE,
-                               .verb = TXN_SET,
-                               .node = {.id = SLICE_LITERAL("f0000000-0000-0000-0000-000000000000"),
-                                        .name = word(run, 1),
-                                        .address = SLICE_LITERAL("10.9.9.9")}});
+    if (is(run, "flip")) {
+        add_id_change(&ops, word(run, 1), "e0000000-0000-0000-0000-000000000000");
+        op.verb = TXN_SET;
+        op.service.address = SLICE_LITERAL("10.0.0.9");
+    }
+    txn_op_encode(&ops, &op);
+    add_id_change(&ops, word(run, 1), "f0000000-0000-0000-0000-000000000000");
     command_encode_txn(&run->command, buffer_slice(&ops));
     buffer_deinit(&ops);
 }
@@ -299,7 +320,7 @@ static void encode_member(struct run *run, enum lock_trust trust)
 
 static void encode_keep(struct run *run)
 {
-    struct catalog_check check;
+    struct catalog_check check = {0};
     struct store_txn txn;
     char id[64] = CATALOG_SERF_CHECK_ID;
 
@@ -307,14 +328,17 @@ static void encode_keep(struct run *run)
         (void)snprintf(id, sizeof(id), "service:%s", run->words[2]);
     }
     store_read_begin(run->store, &txn);
-    assert_true(catalog_check_find(&txn, word(run, 1), slice_from_text(id), &check));
+    if (!is(run, "timely")) {
+        assert_true(catalog_check_find(&txn, word(run, 1), slice_from_text(id), &check));
+    }
     command_encode_primary_keep(&run->command,
                                 &(struct primary_keep){.node = word(run, 1),
                                                        .service_id = word(run, 2),
                                                        .session = session_id(word(run, 3)),
                                                        .check_index = check.modify_index,
                                                        .kept = run->words[4][0] == '1',
-                                                       .of_checks = is(run, "renewed")});
+                                                       .of_checks = is(run, "renewed"),
+                                                       .of_renewals = is(run, "timely")});
     assert_int_equal(store_read_end(&txn), 0);
 }
 
@@ -464,6 +488,34 @@ static void run_flags(struct run *run)
     assert_string_equal(found, run->words[3]);
 }
 
+static void run_noted(struct run *run)
+{
+    char found[128] = "", expected[128];
+    struct journal_scan scan;
+    struct journal_entry entry;
+    struct store_txn txn;
+
+    store_read_begin(run->store, &txn);
+    journal_scan_begin(&scan, &txn, 0, 0);
+    while (journal_scan_next(&scan, &entry)) {
+        const char *kind = journal_kind_names[entry.kind];
+        const char *cause =
+            entry.cause == JOURNAL_NO_CAUSE ? "-" : journal_cause_names[entry.cause];
+        const struct slice holder =
+            entry.text[JOURNAL_DETAIL].size == 0 ? SLICE_LITERAL("-") : entry.text[JOURNAL_DETAIL];
+
+        if (strncmp(kind, "primary-", strlen("primary-")) == 0) {
+            (void)snprintf(found, sizeof(found), "%s %s %.*s", kind, cause, (int)holder.size,
+                           holder.data);
+        }
+    }
+    journal_scan_end(&scan);
+    assert_int_equal(store_read_end(&txn), 0);
+    (void)snprintf(expected, sizeof(expected), "%s %s %s", run->words[1], run->words[2],
+                   run->words[3]);
+    assert_string_equal(found, expected);
+}
+
 /* --- scripts --- */
 
 static void run_encode(struct run *run)
@@ -490,8 +542,8 @@ static void run_encode(struct run *run)
         encode_arrival(run, is(run, "server"));
     } else if (is(run, "gone") || is(run, "left")) {
         (void)encode_departure(run, is(run, "gone") ? CATALOG_MEMBER_GONE : CATALOG_MEMBER_REMOVED);
-    } else if (is(run, "swap")) {
-        encode_swap(run);
+    } else if (is(run, "swap") || is(run, "flip")) {
+        encode_transaction(run);
     } else if (is(run, "day")) {
         command_encode_primary_expire(&run->command, strtoull(run->words[1], NULL, 10) * 86400000);
     } else if (is(run, "upgrade")) {
@@ -509,7 +561,7 @@ static void run_encode(struct run *run)
                           word(run, 1), word(run, 2), 0, 0, NULL);
     } else if (is(run, "silent") || is(run, "denies") || is(run, "replica")) {
         encode_failure(run);
-    } else if (is(run, "keep") || is(run, "renewed")) {
+    } else if (is(run, "keep") || is(run, "renewed") || is(run, "timely")) {
         encode_keep(run);
     } else {
         assert_string_equal(run->words[0], "restore");
@@ -559,6 +611,10 @@ static void run_step(struct run *run, char *step)
     run_split(run, step);
     if (is(run, "noport")) {
         run->no_port = true;
+    } else if (is(run, "journal")) {
+        run->journaled = true;
+    } else if (is(run, "noted")) {
+        run_noted(run);
     } else if (is(run, "api")) {
         run->api_host = run->words[1];
     } else if (is(run, "pruned")) {

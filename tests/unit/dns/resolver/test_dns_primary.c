@@ -56,6 +56,15 @@
 /* The server s2 fails, and both members go on renewing their sessions. */
 #define S2_FAILS "check s2 serfHealth critical; keep s2 pg/a pg-a 1; keep s2 pg/b pg-b 1; "
 #define S2_GONE "on;" BALANCED S2_FAILS "gone s2; "
+#define A_OVERDUE "on;" RUNNING "timely n1 pg/a pg-a 0; "
+#define TIMES_16(text)                                                                             \
+    text text text text text text text text text text text text text text text text
+#define PADDING "\"x\":\"" TIMES_16(TIMES_16("12345678")) "\","
+/* The key of "a" has its api_url beyond the first 2048 bytes. */
+#define LONG_MEMBER                                                                                \
+    "lock " P "/members/a pg-a {\"conn_url\":\"postgres://10.0.0.1:5432/p\","                      \
+    "\"state\":\"running\",\"role\":\"primary\"," PADDING                                          \
+    "\"api_url\":\"http://127.0.0.1:8008/patroni\"}; "
 
 static struct script {
     const char *name, *text;
@@ -120,9 +129,26 @@ static struct script {
     {"an omission survives a backup and the removal of its node",
      "on;" FAILOVER "del " P "/leader; save; restore; ask master 2; gone n1;"
      "reg n1 pg/a 1 master; ask master 2"},
+    {"a holder decides again about the omission on a removed node",
+     "on;" FAILOVER "gone n1; journal; reg n1 pg/a 1 master; noted primary-omitted - b"},
+    {"the journal names no earlier holder for a removed node",
+     "on;" FAILOVER "gone n1; del " P
+     "/leader; journal; reg n1 pg/a 1 master; noted primary-omitted - -"},
+    {"the journal takes a replica's tag for a demotion",
+     "on;" RUNNING "end pg-a; lock " P "/leader pg-b b; del " P "/leader; journal;"
+     "reg n1 pg/a 1 replica; noted primary-admitted - -"},
     {"a free lock ends an omission at the level of 1.2.0",
      "stable; on;" FAILOVER "del " P
      "/leader; ask master 12; upgrade;" LEAD(P, "b") "del " P "/leader; ask master 2"},
+
+    /* A holder that has stopped renewing its session. */
+    {"overdue: omitted until it renews", A_OVERDUE
+     "ask master -; reg n1 pg/a 1 master,x; ask master -; timely n1 pg/a pg-a 1; ask master 1"},
+    {"overdue: omitted after its lock has expired, until it has a new one",
+     A_OVERDUE "end pg-a; ask master -; session pg-a#2 n1; member " P "/members/a pg-a#2 1 primary;"
+               "ask master -; lock " P "/leader pg-a#2 a; ask master 1"},
+    {"overdue: a finding about another session is ignored",
+     "on;" RUNNING "timely n1 pg/a pg-b 0; ask master 1"},
 
     /* How the link (the "tie") between a service instance and a Patroni member is made and
      * ended. */
@@ -218,6 +244,10 @@ static struct script {
      "on; api 10.0.0.7;" CONFIRMED PAUSE "silent n1 lead 8008 10.0.0.1; ask - -"},
     {"silent: nor for a host name at the level of 1.2.0",
      "stable; on; api db1;" CONFIRMED PAUSE "silent n1 lead 8008 10.0.0.1; ask - -"},
+    {"silent: only the beginning of a long member key is read",
+     "on;" CONFIRMED PAUSE LONG_MEMBER "silent n1 lead; ask - -"},
+    {"silent: all of it is read at the level of 1.2.0",
+     "stable; on;" CONFIRMED PAUSE LONG_MEMBER "silent n1 lead; ask - 1"},
     {"silent: the unspecified address is another host at the level of 0.9.0",
      "previous; on;" CONFIRMED PAUSE "silent n1 lead; ask - 1; silent n1 lead 8008 [::]; ask - -;"
      "silent n1 lead 8008 0.0.0.0; ask - -; upgrade;"
@@ -310,6 +340,10 @@ static struct script {
      "on;" BALANCED S2_FAILS "agent s2 7; flags s2 pg/a untied; ask master 1"},
     {"balancer: a transaction removes an instance and replaces its node",
      "on;" BALANCED S2_FAILS "swap s2 pg/a; ask master -; ask replica 2"},
+    {"balancer: a transaction replaces a node only once",
+     "on;" BALANCED S2_FAILS "flip s2 new; check s2 serfHealth passing; ask - 129"},
+    {"balancer: it does so each time at the level of 1.2.0",
+     "stable; on;" BALANCED S2_FAILS "flip s2 new; check s2 serfHealth passing; ask - 12"},
     {"balancer: only the holder is moved despite its check",
      "on;" BALANCED "check s2 pg/a critical; check s2 pg/b critical;" S2_FAILS "gone s2; ask - 1"},
     {"balancer: a holder that has denied its role is not moved",

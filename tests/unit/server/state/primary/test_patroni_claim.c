@@ -3,6 +3,7 @@
 
 #include "tests/unit/support/state_fixture.h"
 
+#include "kv/util/hash.h"
 #include "kv/util/macros.h"
 #include "server/state/commands/command.h"
 #include "server/state/patroni/patroni.h"
@@ -149,8 +150,9 @@ static void run_step(struct run *run, const char *step)
     if (sscanf(step, "%15s %15s %63s %15s", verb, name, first, second) < 1) {
         return;
     }
-    const struct uuid id = {{(uint8_t)name[0]}};
+    struct uuid id;
 
+    memcpy(id.bytes, name, sizeof(id.bytes));
     if (strcmp(verb, "session") == 0 || strcmp(verb, "join") == 0) {
         (void)snprintf(value, sizeof(value), "pg-%s", name);
         command_encode_session_create(&run->command, &(struct session){.id = id,
@@ -329,8 +331,8 @@ static uint64_t records_after_primaries(const char *script, int count)
     run_begin(&run, script);
     (void)snprintf(run.prefix, sizeof(run.prefix), "other/pg");
     for (int i = 0; i < count; i++) {
-        (void)snprintf(step, sizeof(step), "session z%d; say z%d primary; put config {}; expire z",
-                       i, i);
+        (void)snprintf(step, sizeof(step),
+                       "session z%d; say z%d primary; put config {}; expire z%d", i, i, i);
         run_script(&run, step);
     }
     const uint64_t records = store_table_count(&run.fixture.txn, STORE_CLAIM);
@@ -347,9 +349,56 @@ static void the_members_of_one_cluster_do_not_displace_another_cluster(void **st
     assert_int_equal(records_after_primaries("level 9; " PAIR, 200), 3 + 200);
 }
 
-/* Returns true if service/pg keeps its record while the directory `crowded` fills the table. */
-static bool survives_clusters_in(const char *script, const char *crowded)
+/* Writes the keys of the `members` in one transaction. Each has a session, and claims to write. */
+static void run_primaries_together(struct run *run, const char *members)
 {
+    struct buffer ops = {0};
+    char key[64], session[40];
+
+    for (const char *member = members; *member != '\0'; member++) {
+        (void)snprintf(key, sizeof(key), "%s/members/%c", run->prefix, *member);
+        (void)snprintf(session, sizeof(session), "%02hhx000000-0000-0000-0000-000000000000",
+                       (unsigned char)*member);
+        txn_op_encode(
+            &ops, &(struct txn_op){.kind = TXN_KV,
+                                   .verb = TXN_LOCK,
+                                   .key = text(key),
+                                   .flags = (uint64_t)(member - members),
+                                   .value = text("{\"role\":\"primary\",\"state\":\"running\"}"),
+                                   .session = text(session)});
+    }
+    command_encode_txn(&run->command, buffer_slice(&ops));
+    run_apply(run, JOURNAL_NO_CAUSE);
+    buffer_deinit(&ops);
+}
+
+static void a_full_cluster_drops_its_least_important_claim(void **state)
+{
+    const struct slice prefix = text("service/pg");
+    struct run run;
+    char step[64];
+
+    (void)state;
+    run_begin(&run, FAILOVER "session c; session d");
+    for (int i = 0; i < CLAIMS_CLUSTER_MAX - 1; i++) {
+        (void)snprintf(step, sizeof(step), "session z%d; say z%d primary", i, i);
+        run_script(&run, step);
+    }
+    assert_true(claim_exists(&run.fixture.txn, CLAIM_FORMER, prefix, text("a")));
+    assert_false(claim_exists(&run.fixture.txn, CLAIM_ACTIVE, prefix, text("b")));
+    /* A key that a transaction writes again is followed only once. */
+    run_primaries_together(&run, "cdc");
+    assert_false(claim_exists(&run.fixture.txn, CLAIM_ACTIVE, prefix, text("c")));
+    assert_true(claim_exists(&run.fixture.txn, CLAIM_ACTIVE, prefix, text("d")));
+    run_end(&run);
+}
+
+/* Returns true if service/pg keeps its record while the directory `crowded` fills the table. Adds
+ * the keys of the remaining records to `*hash`. */
+static bool survives_clusters_in(const char *script, const char *crowded, uint64_t *hash)
+{
+    struct store_scan scan;
+    struct slice key, value;
     struct run run;
 
     run_begin(&run, script);
@@ -360,17 +409,27 @@ static bool survives_clusters_in(const char *script, const char *crowded)
     const bool found = claim_exists(&run.fixture.txn, CLAIM_CLUSTER, text("service/pg"), text(""));
 
     assert_true(store_table_count(&run.fixture.txn, STORE_CLAIM) <= CLAIMS_MAX);
+    store_scan_begin(&scan, &run.fixture.txn, STORE_CLAIM, SLICE_EMPTY);
+    while (store_scan_next(&scan, &key, &value)) {
+        *hash = hash_slice(*hash, key);
+    }
+    store_scan_end(&scan);
     run_end(&run);
     return found;
 }
 
 static void nested_clusters_displace_only_each_other(void **state)
 {
+    uint64_t hash = HASH_INITIAL;
+
     (void)state;
-    assert_true(survives_clusters_in(PAIR "session c", "service/odd"));
-    assert_true(survives_clusters_in(PAIR "session c", "service/pg"));
-    assert_true(survives_clusters_in(PAIR "session c", "other"));
-    assert_false(survives_clusters_in("level 9; " PAIR "session c", "service/odd"));
+    assert_true(survives_clusters_in(PAIR "session c", "service/odd", &hash));
+    assert_true(survives_clusters_in(PAIR "session c", "service/pg", &hash));
+    assert_true(survives_clusters_in(PAIR "session c", "other", &hash));
+    assert_false(survives_clusters_in("level 9; " PAIR "session c", "service/odd", &hash));
+    /* A full table is too large for the logs of test_state_releases. Like their outcomes, this hash
+     * must never change. */
+    assert_int_equal(hash, UINT64_C(0x09bafbf1d1a62e8b));
 }
 
 /* Patroni applies Python's bool() to three members of the section, and ignores the others. */
@@ -441,6 +500,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(only_a_primary_that_steps_down_demotes_its_cluster),
         cmocka_unit_test(abandoned_clusters_do_not_displace_a_former_primary),
         cmocka_unit_test(the_members_of_one_cluster_do_not_displace_another_cluster),
+        cmocka_unit_test(a_full_cluster_drops_its_least_important_claim),
         cmocka_unit_test(nested_clusters_displace_only_each_other),
         cmocka_unit_test(a_standby_cluster_is_what_patroni_takes_for_one),
         cmocka_unit_test(settings_are_read_as_patroni_reads_them),

@@ -331,8 +331,8 @@ def test_every_page_with_200_clusters():
 
 
 @pytest.mark.deep
-def test_servers_of_the_last_release_show_every_page_and_get_no_unchecked_change():
-    with Site(1, PATIENT | {"ui": True}, releases.latest()) as site:
+def test_servers_of_1_2_0_show_every_page_and_get_no_unchecked_change():
+    with Site(1, PATIENT | {"ui": True}, releases.program_of("1.2.0")) as site:
         server = site.servers[0]
         session = start_shop(server)
         site.binary = BINARY

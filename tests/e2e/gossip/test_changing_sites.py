@@ -189,7 +189,7 @@ def test_an_upgraded_agent_knows_its_member(tmp_path, early):
         server, agent = site.servers[0], site.start_agent()
         agent.stop()
         pathlib.Path(agent.data_dir, "serf", "local.snapshot").unlink()
-        releases.restart(agent, releases.latest())
+        releases.restart(agent, releases.program_of("1.2.0"))
         initialize(agent, "shop")
         start_member(agent)
         backup = back_up(server, tmp_path / "backup.snap")

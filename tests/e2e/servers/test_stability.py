@@ -100,6 +100,9 @@ def test_both_versions_can_change_a_site_directory_and_keep_its_secrets(release,
             (name, word) for name, text in files for word in re.findall(r"[\w+/-]{36,}", text or "")
         }
 
+    def passwords():
+        return json.loads((directory / "secrets.json").read_text()).get("passwords")
+
     def validate_hosts():
         for host in (directory / "hosts").iterdir():
             (tmp_path / "etc").unlink(missing_ok=True)
@@ -111,12 +114,14 @@ def test_both_versions_can_change_a_site_directory_and_keep_its_secrets(release,
     options = "-scope pg -replica-port 5432 -config-dir %s/etc" % tmp_path
     run(release.program(), "site create %s %s" % (hosts, options))
     validate_hosts()
+    created = passwords()
+    assert (created is None) == (release.version == "1.2.0")
     for number, binary in enumerate((BINARY, release.program(), BINARY), 2):
         before = secrets()
         run(binary, "site generate")
         run(binary, "site add -database db%d=10.0.0.1%d -scope pg" % (number, number))
         assert before < secrets()
-        assert "password" not in (directory / "secrets.json").read_text()
+        assert passwords() == created
         validate_hosts()
 
 

@@ -97,6 +97,8 @@ def test_an_agent_without_servers_has_the_dns_mirror_and_the_services_of_a_relea
     served = start(agent, archive, agent.name)
     wait_for("the start", lambda: agent.request("GET", "/"))
     expect_names(agent, served)
+    for token in served.get("tokens", []):  # Releases before 1.3.0 have saved none.
+        assert agent.request("GET", "/v1/agent/self", token=token)[0] == 200, ADVICE % "a token"
 
     # Without a server, the agent cannot look up the test's token.
     agent.stop()

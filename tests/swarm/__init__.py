@@ -2,6 +2,7 @@
 
 api, definitions         Requests of the HTTP API
 clients                  Ways to send them: pipelined, slow, cancelled, HTTP/2, RPC, gRPC, DNS
+scenarios                Clients that check their results: listings, floods, restores, commands
 events                   Reloads, restarts, partitions, stalled disks, floods, changes of servers
 settings                 Values of the reloadable keys
 sites, patroni, outside  The site, imitated Patroni members, a recursor and the checks' target

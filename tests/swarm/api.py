@@ -3,8 +3,8 @@ import base64
 
 from .definitions import check_definition, rules, service_definition
 from .dice import listed
-from .names import CHECKS, GOSSIP_KEYS, IDS, KEYS, QUERIES, SCOPES, SERVICES, STATUSES, TAGS
-from .names import TARGET_PORT, TOKENS, UUIDS
+from .names import CHECKS, GOSSIP_KEYS, IDS, KEYS, LISTING, QUERIES, SCOPES, SERVICES, STATUSES
+from .names import TAGS, TARGET_PORT, TOKENS, UUIDS
 from .request import Request, delete, get, post, put
 
 REQUESTS = {}
@@ -31,6 +31,12 @@ def bulk_write(swarm, dice):
     return put("txn", dice.one(*[[{"KV": key} for key in keys]] * 3, [node, *catalog]))
 
 
+@listed(REQUESTS)
+def listing_write(swarm, dice):
+    """It deletes no key, because a restore could then change the listing without its index."""
+    return put("kv/%s%d" % (LISTING, dice.randrange(40)), dice.randbytes(dice.one(0, 200, 3000)))
+
+
 @listed(REQUESTS, 4)
 def patroni_record(swarm, dice):
     """Writes what patronictl, or a member on any host and in any state, might write."""
@@ -52,6 +58,7 @@ def patroni_record(swarm, dice):
     body = {"Name": scope + "-" + name, "Node": name, "Behavior": "delete", "LockDelay": "1ms"}
     key, value = dice.one(
         ("config", dice.fields(pause=True, failsafe_mode=True, synchronous_mode="quorum", ttl=20)),
+        ("config", {"standby_cluster": dice.fields(host="h", create_replica_methods=["a"])}),
         ("failover", {"leader": name, "member": other}),
         ("sync", {"leader": name, "sync_standby": dice.one(None, other, "*"), "quorum": 0}),
         ("history", [[1, 1 << 20, "no recovery target specified"]]),
@@ -191,6 +198,41 @@ def local_check(swarm, dice):
     )
 
 
+@listed(REQUESTS, 0.3)
+def many_aliases(swarm, dice):
+    """Registers more alias checks than may read the catalog at once."""
+    checks = [{"AliasNode": swarm.node(dice)} for _ in range(24)]
+    return put("agent/service/register", {"Name": "aliases", "Checks": checks})
+
+
+@listed(REQUESTS, 0.5)
+def refused(swarm, dice):
+    """Exceeds a limit by one, or gives input of which a part would be lost."""
+    service, node = {"Name": "web"}, {"Node": "external-1", "Address": "10.0.0.1"}
+    tags = {"Tags": [str(number) for number in range(8193)]}
+    addresses = {"TaggedAddresses": {str(number): "10.0.0.2" for number in range(257)}}
+    twins = {"Checks": [{"CheckID": "twin", "TTL": ttl} for ttl in ("1h", "2h")]}
+    path, body, refusal = dice.one(
+        ("agent/service/register", service | {"Checks": [{"TTL": "1h"}] * 1025}, b"limit: 1024"),
+        ("agent/service/register", service | tags, b"8192"),
+        ("agent/service/register", service | twins, b"twin"),
+        ("agent/service/register", b'{"Name": "web", "Port": 1, "Port": 2}', b"duplicate"),
+        ("catalog/register", node | {"Service": {"Service": "web"} | tags}, b"8192"),
+        ("catalog/register", node | addresses, b"tagged addresses"),
+        ("acl/policy", {"Name": "n3", "Rules": 'key_prefx "" { policy = "read" }'}, b"key_prefx"),
+    )
+    return Request("PUT", path, body, refusal=refusal)
+
+
+@listed(REQUESTS, 0.3)
+def costly_filter(swarm, dice):
+    """The notes of one check are long enough to use up the filter's budget."""
+    return dice.one(
+        put("agent/check/register", {"Name": "notes", "TTL": "1h", "Notes": "o" * 20_000}),
+        get(dice.one("agent/checks", "health/state/any"), filter='Notes matches "o{1,400}x"'),
+    )
+
+
 @listed(REQUESTS)
 def empty_fields(swarm, dice):
     """Some clients send every field that they know, and leave the unused ones empty."""
@@ -292,7 +334,11 @@ def diagnostics(swarm, dice):
         get("operator/explain/" + subject),
         get("operator/journal", **dice.fields(key=key, limit=50)),
         get(dice.one("/ui/", "internal/ui/locks", "internal/ui/catalog-overview")),
-        get("internal/ui/directory/" + key.removesuffix("leader")),
+        get("internal/ui/" + dice.one("directory/", "writable/") + key.removesuffix("leader")),
+        post(
+            "internal/ui/review/" + key.replace("leader", dice.one("config", "sync", "leader")),
+            dice.one(b"{", dice.fields(pause=True, synchronous_mode=False, ttl=5)),
+        ),
         put("operator/patroni/dismiss", key=key, member=swarm.node(dice)),
         put("operator/patroni/dismiss", key=key, **{"lost-member": swarm.node(dice)}),
         delete("kv/" + key.replace("leader", "lost-member-dismissed/"), recurse=""),
@@ -343,7 +389,8 @@ def snapshot_save(swarm, dice):
 
 @listed(REQUESTS, 0.1)
 def snapshot_restore(swarm, dice):
-    return put("snapshot", dice.choice(swarm.pools["snapshot"]), dc="dc1")
+    options = dict.fromkeys(dice.some(["replace-acls", "report-acls"]), "")
+    return put("snapshot", dice.choice(swarm.pools["snapshot"]), dc="dc1", **options)
 
 
 @listed(REQUESTS, 0.1)

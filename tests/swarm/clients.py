@@ -138,7 +138,7 @@ async def stalled_transfers(swarm, dice, agent):
             await swarm.call(agent, put("kv/large/%d" % number, bytes(500_000), cas=0))
 
     async def stall(own):
-        swarm.prepare(agent, request)
+        swarm.prepare(agent, request, finishes=False)
         async with swarm.connect(own, agent, window=16384) as (reader, writer):
             writer.write(request.wire()[:-1] if request.body else request.wire())
             await asyncio.sleep(own.one(0.1, 3, 12))
@@ -224,7 +224,8 @@ class Http2Client:
 async def multiplexing(swarm, dice, agent):
     """Uses HTTP/2, and cancels some of the streams."""
     endpoint = agent.endpoint("https")
-    async with connection(endpoint, swarm.tls["h2"], dice.chance(0.5)) as (reader, writer):
+    options = {"reset": dice.chance(0.5), "remote": dice.chance(0.3)}
+    async with connection(endpoint, swarm.tls["h2"], **options) as (reader, writer):
         client = Http2Client(writer)
         for request in swarm.requests(dice, agent, 8):
             client.begin(request)

@@ -13,11 +13,19 @@ import time
 
 from harness.topics import descriptors, shims
 
-from . import api, settings, sites
+from . import api, evidence, settings, sites
 from .dice import listed
 from .request import BROKEN, connection, get, put, read_response
 
 EVENTS = {}
+
+
+async def affect(swarm, dice, agent, targets, event):
+    """Lets the event of `agent` cause another on each of the targets that has no event already."""
+    for target in set(targets) - swarm.busy:
+        swarm.disturb(dice.fork(), target, event)
+    if agent in targets:
+        await event(swarm, dice, agent)
 
 
 # --- Configuration ---
@@ -64,6 +72,16 @@ async def freeze(swarm, dice, agent):
     agent.resume()
 
 
+@listed(EVENTS)
+async def stutter(swarm, dice, agent):
+    """A leader that is paused again and again hands over."""
+    for _ in range(8):
+        agent.process.send_signal(signal.SIGSTOP)
+        await asyncio.sleep(dice.one(0.6, 0.9))
+        agent.resume()
+        await asyncio.sleep(0.2)
+
+
 @listed(EVENTS, 4)
 async def restart(swarm, dice, agent):
     swarm.burst(dice, agent, 15)
@@ -83,6 +101,28 @@ async def second_signal(swarm, dice, agent):
     await swarm.wait_exit(agent, reloads=False)
 
 
+@listed(EVENTS, 3)
+async def stop_with_patroni(swarm, dice, agent):
+    """A primary's Patroni and its agent get SIGTERM together. The agent keeps serving until the
+    lock is released, or until it gives up a Patroni that is frozen."""
+
+    async def stop_both(swarm, dice, host):
+        member.is_stopping = True
+        stop = asyncio.create_task(swarm.stop(host))
+        await asyncio.sleep(dice.one(0.2, 2, 4))
+        is_waiting = "Waiting to see whether Patroni stops" in evidence.current_log(host)
+        if dice.chance(0.8) and await member.release() and is_waiting:
+            swarm.confirm("lock released through a stopping agent")
+        await stop
+        member.is_stopping = False
+
+    hosts = [one for one in swarm.agents if one is agent or one not in swarm.busy]
+    primaries = [x for host in hosts for x in swarm.members_of[host] if x.role == "primary"]
+    if primaries:
+        member = dice.choice(primaries)
+        await affect(swarm, dice, agent, [member.agent], stop_both)
+
+
 @listed(EVENTS)
 async def crash(swarm, dice, agent):
     await asyncio.to_thread(agent.kill)
@@ -90,6 +130,30 @@ async def crash(swarm, dice, agent):
         for name in ("services", "checks", "dns"):
             shutil.rmtree(pathlib.Path(agent.data_dir, name), ignore_errors=True)
     await dice.pause(10)
+
+
+@listed(EVENTS)
+async def power_cut(swarm, dice, agent):
+    """All servers start at the same time, and elect a leader early. A client agent that has lost
+    its power too returns later."""
+
+    async def cut(swarm, dice, host):
+        await asyncio.to_thread(host.kill)
+        await asyncio.sleep(1 if host.is_server else dice.one(1, 10))
+
+    await affect(swarm, dice, agent, [*swarm.sites[0].servers, agent], cut)
+
+
+@listed(EVENTS, 3)
+async def end_of_trial(swarm, dice, agent):
+    """The server that holds the feature level down restarts without that setting."""
+
+    async def restart_without_limit(swarm, dice, server):
+        await swarm.stop(server)
+        del server.extra["feature_level_max"], swarm.initial_config[server]["feature_level_max"]
+
+    holders = [one for one in swarm.agents if "feature_level_max" in one.extra]
+    await affect(swarm, dice, agent, holders, restart_without_limit)
 
 
 @listed(EVENTS)
@@ -212,9 +276,7 @@ async def cut_in_storage_stall(swarm, dice, agent):
         await asyncio.sleep(dice.one(2, 4))
         shims.set_disk(server, swarm.disk)
 
-    for server in set(swarm.sites[0].servers) - swarm.busy:
-        swarm.disturb(dice.fork(), server, stall_and_cut)
-    await stall_and_cut(swarm, dice, agent)
+    await affect(swarm, dice, agent, [*swarm.sites[0].servers, agent], stall_and_cut)
 
 
 # --- Membership ---

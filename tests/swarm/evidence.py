@@ -62,6 +62,16 @@ def signature(report):
     return "%s in %s" % (kind[1] if kind else first, " < ".join(frames))
 
 
+def examine_terms(swarm):
+    for site in swarm.sites:
+        leaders = {}
+        for server in site.servers:
+            for term in re.findall(r"entering leader state: term=(\d+)", server.log()):
+                if leaders.setdefault(term, server) is not server:
+                    swarm.fail("two leaders in one term", (term, leaders[term].name, server.name))
+        swarm.confirmed["term with one leader"] += len(leaders)
+
+
 def examine_logs(swarm):
     """Records the crashes, stalls and wrong exits of the agents, which must have ended."""
     for agent in swarm.agents + swarm.clones:

@@ -1,6 +1,7 @@
 """What must hold after the storm. Each oracle returns what is still wrong, or a false value."""
 import collections
 import contextlib
+import functools
 import glob
 import json
 import os
@@ -12,6 +13,7 @@ import dns.query
 import dns.rdatatype
 import psutil
 
+from harness import wait_for
 from harness.topics import descriptors
 
 from . import settings
@@ -19,6 +21,8 @@ from .dice import Dice
 from .names import SERVICES
 
 STATE_PATHS = ("kv/?recurse&", "session/list?", "health/state/any?", "catalog/nodes?", "query?")
+FEATURE_LEVEL = 10
+COMPACT_FREE_BYTES = 16 << 20  # A store may keep this much, and half of its data's size.
 
 
 def cpu_seconds(pid):
@@ -136,6 +140,35 @@ def default_backup_is_missing(swarm):
             return agent.name
 
 
+def feature_level_is_wrong(swarm):
+    """The level may have risen during a trial, while the server that holds it was removed."""
+    levels = {server.gauge("server.feature_level") for server in swarm.sites[0].servers}
+    is_held = "feature_level_max" in swarm.agents[0].extra
+    if len(levels) > 1 or not (is_held or levels == {FEATURE_LEVEL}):
+        return levels
+    if "trial" in swarm.variants:
+        swarm.confirm("level %d after a trial" % min(levels))
+
+
+def alias_checks_stall(swarm):
+    """Each agent must evaluate more aliases than may read the catalog at once."""
+
+    def all_follow(agent):
+        checks = agent.get_json("/v1/agent/checks").values()
+        return [x["Status"] for x in checks if x["ServiceID"] == "followers"] == ["warning"] * 24
+
+    node = {"Node": "aliased", "Address": "10.0.0.5", "Check": {"Name": "c", "Status": "warning"}}
+    service = {"Name": "followers", "Checks": [{"AliasNode": "aliased"}] * 24}
+    for site in swarm.sites:
+        site.servers[0].call("PUT", "/v1/catalog/register", node)
+    for agent in swarm.agents:
+        agent.call("PUT", "/v1/agent/service/register", service, token=swarm.management_token)
+    for agent in swarm.agents:
+        wait_for("the aliases of " + agent.name, functools.partial(all_follow, agent), 30)
+        agent.call("PUT", "/v1/agent/service/deregister/followers")
+        swarm.confirm("agent whose aliases follow")
+
+
 def saved_token_is_lost_or_outlives_a_change(swarm, agent, seed):
     """Returns the steps that have led to a wrong recovery token."""
     if "acl" not in swarm.variants:
@@ -169,6 +202,15 @@ def descriptors_leak(swarm, baseline):
         del growth["memfd:proconsul-store (deleted)"]  # Each mirror has a store.
         if growth["socket:"] > 8 or growth.total() - growth["socket:"] > 3:
             return agent.name, growth
+
+
+def store_is_not_compacted(swarm):
+    for server in swarm.sites[0].servers:
+        pid = server.process.pid
+        stores = [fd for fd, name in descriptors.targets(pid).items() if "proconsul-store" in name]
+        taken = max(os.stat("/proc/%d/fd/%d" % (pid, fd)).st_blocks * 512 for fd in stores)
+        if taken > server.gauge("state.bytes") * 1.5 + COMPACT_FREE_BYTES:
+            return server.name, taken
 
 
 def idle_agent_spins(swarm):

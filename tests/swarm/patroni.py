@@ -1,10 +1,12 @@
 """Imitates the members of Patroni clusters: their requests, and their REST API."""
 import asyncio
+import email.utils
 import json
+import time
 
 from .names import PATRONI_USER_AGENT, SCOPES, TAGS, UUIDS
 from .outside import serve
-from .request import delete, put
+from .request import delete, get, put
 
 
 class ImitatedMember:
@@ -18,6 +20,8 @@ class ImitatedMember:
         self.position, self.timeline, self.standby = 1, 1, ""
         self.ttl = 10  # Patroni gives its session half of this time.
         self.token = swarm.management_token
+        self.last_seen = 0  # when it has last read the cluster's keys
+        self.is_stopping = False  # Its loop has ended, and its REST API hangs.
 
     def file_definition(self, dice):
         """Returns a service for the agent's configuration that checks this member."""
@@ -29,17 +33,21 @@ class ImitatedMember:
 
     async def respond(self, reader, writer):
         path = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
+        while self.is_stopping:
+            await asyncio.sleep(0.1)
         names = "location", "received_location", "replayed_location"
         row = {"application_name": self.standby, "state": "streaming", "sync_state": "sync"}
         body = {"state": "running", "role": self.role, "timeline": self.timeline}
         body |= {"xlog": dict.fromkeys(names, self.position), "replication": [row]}
         body["patroni"] = {"version": "4.0.7", "scope": self.scope, "name": self.agent.name}
+        body["dcs_last_seen"] = self.last_seen
         status = 200 if path in ("/patroni", "/" + self.role) else 503
         if self.swarm.storming:
             if self.swarm.dice.chance(0.05):
                 body["patroni"]["name"] = "another"  # Another member has taken the address.
             await self.swarm.dice.pause(2)
-        writer.write(b"HTTP/1.0 %d X\r\n\r\n%s" % (status, json.dumps(body).encode()))
+        head = "HTTP/1.0 %d X\r\nDate: %s" % (status, email.utils.formatdate(usegmt=True))
+        writer.write(("%s\r\n\r\n%s" % (head, json.dumps(body))).encode())
 
     async def send(self, request):
         request.headers["user-agent"] = PATRONI_USER_AGENT
@@ -64,11 +72,16 @@ class ImitatedMember:
             self.session = created and created["ID"]
             self.swarm.pools[self.scope + name].append(self.session or UUIDS[0])
             return
+        # The servers may delay this read while the lock is free.
+        if await self.send(get("kv/service/%s/" % self.scope, recurse="", consistent="")):
+            self.last_seen = int(time.time())
         leads = await self.write("leader", name.encode(), acquire=self.session)
         if leads and self.role != "primary":
             self.swarm.timelines[self.scope] += 1
             self.standby = dice.choice(self.swarm.agents).name
             config = dice.one({}, {}, {"pause": True}, {"standby_cluster": {"host": "h"}})
+            config |= dice.fields(failsafe_mode=True, retry_timeout=3)
+            config["synchronous_mode_strict"] = dice.chance(0.8)
             config["proconsul"] = {"early_failover": 3, "max_replica_lag": "1s"}
             await self.write("config", config | {"loop_wait": 1, "synchronous_mode": True})
             await self.write("sync", {"leader": name, "sync_standby": self.standby})
@@ -87,6 +100,11 @@ class ImitatedMember:
         await self.send(put("session/destroy/" + self.session))
         self.session = None
         await self.cycle(dice)
+
+    async def release(self):
+        """Returns whether the member has deleted the leader key, as Patroni does when it stops."""
+        self.role = "replica"
+        return await self.send(delete("kv/service/%s/leader" % self.scope))
 
     async def publish(self, leads):
         """Writes the member's keys, and registers its service if the role has changed."""
@@ -112,7 +130,8 @@ class ImitatedMember:
                 while not (self.swarm.storming and dice.chance(0.08)):
                     if self.swarm.storming and self.session and dice.chance(0.05):
                         await self.change_ttl(dice)
-                    await self.cycle(dice)
+                    if not self.is_stopping:
+                        await self.cycle(dice)
                     await asyncio.sleep(1.5)
             if self.role == "primary" and dice.chance(0.5):
                 await self.send(

@@ -2,6 +2,7 @@
 import asyncio
 import contextlib
 import dataclasses
+import gzip
 import json
 import re
 import socket
@@ -9,6 +10,8 @@ import struct
 import urllib.parse
 
 import h2.exceptions
+
+from .names import REMOTE_ADDRESS
 
 BROKEN = (OSError, EOFError, h2.exceptions.ProtocolError)  # An agent may stop at any time.
 
@@ -22,6 +25,7 @@ class Request:
     keep: str = ""  # the pool that receives the ID in the response
     endless: bool = False  # The response is a stream.
     headers: dict = dataclasses.field(default_factory=dict)
+    refusal: bytes = b""  # If set, the request must fail. The proper error contains this text.
 
     def target(self):
         path = self.path if self.path.startswith("/") else "/v1/" + self.path
@@ -58,15 +62,17 @@ def post(path, body=b"", keep=""):
 
 
 @contextlib.asynccontextmanager
-async def connection(endpoint, context=None, reset=False, window=0):
+async def connection(endpoint, context=None, reset=False, window=0, remote=False):
     """Connects to an (address, port) or to the path of a Unix socket, and yields a reader and a
     writer. `context` enables TLS, `reset` ends the connection with RST, and `window` limits the
-    receive buffer, in bytes."""
+    receive buffer, in bytes. With `remote`, the agent sees a client on another host."""
     with socket.socket(socket.AF_UNIX if isinstance(endpoint, str) else socket.AF_INET) as link:
         link.setblocking(False)
         link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", reset, 0))
         if window:
             link.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, window)
+        if remote:
+            link.bind((REMOTE_ADDRESS, 0))
         await asyncio.get_running_loop().sock_connect(link, endpoint)
         tls = {"ssl": context, "server_hostname": ""} if context else {}
         reader, writer = await asyncio.open_connection(sock=link.dup(), **tls)
@@ -74,6 +80,10 @@ async def connection(endpoint, context=None, reset=False, window=0):
         yield reader, writer
     finally:
         writer.transport.abort()
+
+
+def plain_body(headers, body):
+    return gzip.decompress(body) if headers.get("content-encoding") == "gzip" else body
 
 
 async def read_response(reader):

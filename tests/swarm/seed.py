@@ -8,13 +8,16 @@ these cases:
 - A process crashes, leaks memory, has a data race, stalls in its shutdown, or exits with a wrong
   status.
 - A request never ends, or a read of a key gets the response for another key.
+- A scenario gets a result that contradicts its earlier ones, or invalid input is accepted.
+- Two servers lead in the same term.
 - After the storm, the servers, the catalog, the agents, DNS and the blocking queries do not come to
   agree. With ACLs, an agent is not compared with the catalog, because its registrations may have
   lost their permissions.
 - A listing that uses derived keys differs from the complete catalog.
 - A default fails: a primary's name can be cached, a failed handler does not run again, a server has
   no backup, or a reload chooses the wrong one of a saved and a configured token.
-- An idle agent has leaked descriptors, or keeps using the CPU.
+- The feature level stays low without a reason, or alias checks are no longer evaluated.
+- An idle agent has leaked descriptors, keeps the memory of deleted data, or keeps using the CPU.
 """
 import argparse
 import asyncio
@@ -31,7 +34,7 @@ import time
 from harness import network, process, sandbox
 
 from . import evidence, oracles, settings, sites
-from .names import SERVICES, TARGET_PORT
+from .names import LISTING, SCRATCH, SCRATCH_NODE, SERVICES, TARGET_PORT
 from .outside import Outside, serve
 from .request import BROKEN, get
 from .state import Swarm
@@ -65,6 +68,7 @@ def start_lasting_tasks(swarm):
     for agent in swarm.agents:
         for path in dice.sample(WATCHED_PATHS, 2):
             swarm.spawn(watch(swarm, agent, path, dice.fields(stale="", passing="", tag="primary")))
+        swarm.spawn(watch(swarm, agent, "kv/" + LISTING, {"recurse": ""} | dice.fields(stale="")))
         if "quiet" in swarm.variants:
             continue
         for member in dice.some(swarm.members_of[agent]):
@@ -124,15 +128,23 @@ async def operations_end(swarm, lasting):
 
 
 def settings_remain(swarm):
-    """Undoes the tokens with which a site cannot converge, and ends the checks that flap. Like an
-    oracle, it is repeated until it succeeds."""
+    """Undoes the tokens with which a site cannot converge, and ends the checks that flap or keep an
+    agent busy. Like an oracle, it is repeated until it succeeds."""
     for agent in swarm.agents:
         if "acl" in swarm.variants:
             for use in settings.TOKEN_USES:
                 agent.call("PUT", "/v1/agent/token/" + use, {"Token": swarm.management_token})
+        agent.request("PUT", "/v1/agent/service/deregister/aliases")
         for name, check in agent.get_json("/v1/agent/checks").items():
             if "/" not in name and check["Type"] not in ("ttl", "alias"):
                 agent.request("PUT", "/v1/agent/check/deregister/" + name)
+
+
+def scratch_remains(swarm):
+    """Deletes the large data that a restore or a failed request has left behind."""
+    for site in swarm.sites:
+        site.servers[0].call("DELETE", "/v1/kv/%s?recurse" % SCRATCH)
+        site.servers[0].call("PUT", "/v1/catalog/deregister", {"Node": SCRATCH_NODE})
 
 
 async def expect_no(swarm, oracle, *arguments, seconds=CONVERGE_S):
@@ -161,7 +173,7 @@ def reload_all(swarm, changes_of):
 
 async def converge(swarm, lasting, baseline):
     reload_all(swarm, lambda agent: settings.final(swarm.dice, agent))
-    for step in (settings_remain, oracles.servers_are_missing):
+    for step in (settings_remain, oracles.servers_are_missing, scratch_remains):
         if not await expect_no(swarm, step):
             return
     await asyncio.gather(
@@ -173,16 +185,19 @@ async def converge(swarm, lasting, baseline):
         expect_no(swarm, oracles.blocking_query_missed_a_change),
         expect_no(swarm, oracles.failed_handler_is_not_repeated),
         expect_no(swarm, oracles.default_backup_is_missing),
+        expect_no(swarm, oracles.feature_level_is_wrong),
     )
     # Each attempt has the same steps, so that a lucky one cannot hide a failure.
     agent, seed = swarm.dice.choice(swarm.agents), swarm.dice.getrandbits(32)
     await expect_no(swarm, oracles.saved_token_is_lost_or_outlives_a_change, agent, seed)
+    await expect_no(swarm, oracles.alias_checks_stall)
     for task in lasting:
         task.cancel()
     # With the site's short interval, the servers verify all their data every 5 s, and are not idle.
     reload_all(swarm, lambda _: {"raft_snapshot_interval": "1h"})
     await asyncio.gather(
         expect_no(swarm, oracles.descriptors_leak, baseline),
+        expect_no(swarm, oracles.store_is_not_compacted, seconds=IDLE_S),
         expect_no(swarm, oracles.idle_agent_spins, seconds=IDLE_S),
     )
 
@@ -215,6 +230,7 @@ def finish(swarm):
         clone.kill()
     process.close_processes((agent.process for agent in swarm.agents), patience(swarm))
     evidence.examine_logs(swarm)
+    evidence.examine_terms(swarm)
 
 
 def main():
@@ -234,6 +250,7 @@ def main():
         asyncio.new_event_loop().run_until_complete(play(swarm, options))
         finish(swarm)
     result = dict(variants=sorted(swarm.variants), counts=swarm.counts, failures=swarm.failures)
+    result["confirmed"] = swarm.confirmed
     path.with_name("result.json").write_text(json.dumps(result))
 
 

@@ -15,6 +15,7 @@ return. Narrow it down with --include and --exclude, and add a small test to
 tests/e2e/daemon/test_overlap.py.
 """
 import argparse
+import collections
 import concurrent.futures
 import contextlib
 import hashlib
@@ -113,6 +114,10 @@ class Series:
     def operations(self):
         return sum(sum(result["counts"].values()) for result in self.results)
 
+    def confirmed(self):
+        parts = (collections.Counter(result["confirmed"]) for result in self.results)
+        return sum(parts, collections.Counter())
+
     def minutes(self):
         return sum(result["seconds"] for result in self.results) / 60
 
@@ -135,7 +140,7 @@ class Series:
         (directory / "options.json").write_text(json.dumps(self.seed_options | {"seed": seed}))
         command = [*CONTAINED, *SEED_COMMAND, directory / "options.json"]
         environment = os.environ | {"PROCONSUL_BINARY": str(self.program)}
-        result = {"seed": seed, "variants": [], "counts": {}}
+        result = {"seed": seed, "variants": [], "counts": {}, "confirmed": {}}
         start = time.monotonic()
         with Process("seed %d" % seed, command, directory / "test.log", env=environment) as child:
             child.expect_exit(0)
@@ -192,6 +197,8 @@ def main():
     series.run()
     failed = series.failed()
     distinct = {what for result in failed for what in result["failures"]}
+    for what, count in sorted(series.confirmed().items()):
+        print("%6d confirmed: %s" % (count, what))
     totals = series.operations(), series.minutes(), len(distinct)
     print("%d operations, %.1f minutes, %d distinct failures" % totals)
     print("%d passed, %d failed" % (len(series.results) - len(failed), len(failed)))

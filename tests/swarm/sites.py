@@ -1,5 +1,6 @@
 """Builds and starts the site of one seed: three or four servers, two client agents, and perhaps a
 server in a second datacenter. All of them run the program under test."""
+import base64
 import os
 import shutil
 
@@ -11,12 +12,12 @@ from harness.topics import federation, shims, site_files
 
 from . import settings
 from .definitions import rules
-from .names import GOSSIP_KEYS, HTTPS_PORT, SCOPES, TOKENS
+from .names import GOSSIP_KEYS, HTTPS_PORT, LISTING, SCOPES, TOKENS
 from .patroni import ImitatedMember
 
 # The variants of the site. A seed can have several.
 VARIANTS = "tls acl encrypt dc2 auto-encrypt generated".split()
-VARIANTS += "tight-limits activation auto-reload statsd backups quiet cloud surplus".split()
+VARIANTS += "tight-limits activation auto-reload statsd backups quiet cloud surplus trial".split()
 
 ENVIRONMENT = {
     "ASAN_OPTIONS": "handle_abort=1:quarantine_size_mb=64",
@@ -157,6 +158,8 @@ def build(swarm, stack):
     swarm.outside = swarm.sites[0].address_of(200)
     swarm.agents = [agent for site in swarm.sites for agent in site.servers + site.agents]
     swarm.addresses = {agent.name: agent.address for agent in swarm.agents}
+    if "trial" in swarm.variants:
+        swarm.agents[0].extra["feature_level_max"] = swarm.dice.one(8, 9, 9)
     for agent in swarm.agents:
         configure(swarm, stack, agent)
 
@@ -184,4 +187,8 @@ def start(swarm):
         for site in swarm.sites:
             for key in GOSSIP_KEYS[:2]:
                 insist(site.servers[0], "POST", "/v1/operator/keyring", {"Key": key})
+    value = base64.b64encode(bytes(200)).decode()
+    keys = [{"Verb": "set", "Key": LISTING + str(i), "Value": value} for i in range(40)]
+    for site in swarm.sites:
+        insist(site.servers[0], "PUT", "/v1/txn", [{"KV": key} for key in keys])
     swarm.pools["snapshot"].append(server.request("GET", "/v1/snapshot")[2])

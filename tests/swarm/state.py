@@ -3,7 +3,6 @@ import asyncio
 import collections
 import contextlib
 import datetime
-import gzip
 import json
 import os
 import signal
@@ -13,18 +12,19 @@ import traceback
 
 from harness import acl
 
-from . import evidence, sites
+from . import evidence, scenarios, sites  # noqa: F401 (The scenarios add themselves to CLIENTS.)
 from .api import REQUESTS
 from .clients import CLIENTS
 from .dice import Dice
 from .events import EVENTS
 from .names import IDS, PATRONI_USER_AGENT, SCOPES, TOKENS, UUIDS
-from .request import BROKEN, connection, read_response
+from .request import BROKEN, connection, plain_body, read_response
 
 HANG_S = 50  # Every timeout that a request can meet is shorter.
 SURPLUS_STOP_S = 90  # The manual allows a surplus server this time to stop.
 SLOW_SHUTDOWN_S = 3  # The agent itself gives up a little later, and its stacks would be lost.
 READ_HEADERS = {"accept-encoding": "gzip;q=0.5", "cache-control": "max-age=1, stale-if-error=9"}
+READ_HEADERS["accept"] = "application/openmetrics-text"
 
 
 def name_of(item):
@@ -84,7 +84,10 @@ class Swarm:
         self.tasks = set()
         self.busy = set()  # the agents that have an event
         self.clones = []  # They run only during their event.
+        self.scenarios = set()  # the costly ones that are running
+        self.restores = []  # the requests that have begun; each may take effect much later
         self.counts = collections.Counter()  # of the operations, by protocol
+        self.confirmed = collections.Counter()  # of the results that were checked, by kind
         self.failures = {}
         self.trace = (directory / "operations.log").open("w", buffering=1)
 
@@ -107,6 +110,10 @@ class Swarm:
         """Records a failure. `what` is the same text whenever that fault occurs."""
         self.note(None, "FAIL %s: %s" % (what, detail))
         self.failures.setdefault(what, "%.600s" % (detail,))
+
+    def confirm(self, what):
+        """Counts a correct result. The counts show that an operation does not merely fail."""
+        self.confirmed[what] += 1
 
     def fail_with_stacks(self, what, detail):
         if not self.failures:
@@ -131,11 +138,13 @@ class Swarm:
 
     # --- Requests ---
 
-    def prepare(self, agent, request):
+    def prepare(self, agent, request, finishes=True):
         """Counts and logs a request, and gives it the management token unless it has a token."""
         request.headers.setdefault("x-consul-token", self.management_token)
         if agent.alive():
             self.counts["http"] += 1
+        if (request.method, request.path) == ("PUT", "snapshot") and finishes:
+            self.restores.append(request)
         self.note(agent, "%s %s %s" % (request.method, request.target(), request.payload()[:400]))
 
     def make_blocking(self, dice, agent, request):
@@ -174,7 +183,7 @@ class Swarm:
             return connection(agent.endpoint("https"), self.tls["http/1.1"], **options)
         if dice.chance(0.1):
             return connection(agent.data_dir + ".http", **options)
-        return connection(agent.endpoint(), **options)
+        return connection(agent.endpoint(), remote=dice.chance(0.3), **options)
 
     @contextlib.asynccontextmanager
     async def must_end(self, agent, request):
@@ -194,8 +203,11 @@ class Swarm:
         self.indexes[request.path] = headers.get("x-consul-index", self.indexes[request.path])
         if "x-consul-contenthash" in headers:
             self.hashes[agent, request.path] = headers["x-consul-contenthash"]
-        if headers.get("content-encoding") == "gzip":
-            body = gzip.decompress(body)
+        body = plain_body(headers, body)
+        if request.refusal:
+            assert status != 200, "accepted in spite of: %s" % request.refusal
+            if request.refusal in body:
+                self.confirm("refusal with " + request.refusal.decode())
         if status != 200 or not body:
             return None
         if (request.method, request.path) == ("GET", "snapshot"):
@@ -211,17 +223,29 @@ class Swarm:
             assert all(key.startswith(request.path[3:]) for key in keys), "another's response"
         return value
 
-    async def exchange(self, agent, request):
+    async def exchange(self, agent, request, remote=False):
         self.prepare(agent, request)
-        async with connection(agent.endpoint()) as (reader, writer):
+        async with connection(agent.endpoint(), remote=remote) as (reader, writer):
             writer.write(request.wire())
             return await read_response(reader)
+
+    async def fetch(self, agent, request, remote=False):
+        """Returns the status, the headers and the body of a response, which must come in time."""
+        async with self.must_end(agent, request):
+            return await self.exchange(agent, request, remote)
 
     async def call(self, agent, request):
         """Returns the value of a successful response, and otherwise None."""
         with contextlib.suppress(*BROKEN):
-            async with self.must_end(agent, request):
-                return self.learn(agent, request, *await self.exchange(agent, request))
+            return self.learn(agent, request, *await self.fetch(agent, request))
+
+    async def insist(self, agent, request):
+        """Like call(), but repeats a failed request for a while, as long as the storm lasts."""
+        for _ in range(20):
+            if (value := await self.call(agent, request)) or not self.storming:
+                break
+            await asyncio.sleep(0.5)
+        return value
 
     # --- Tasks ---
 

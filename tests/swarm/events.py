@@ -106,14 +106,18 @@ async def stop_with_patroni(swarm, dice, agent):
     """A primary's Patroni and its agent get SIGTERM together. The agent keeps serving until the
     lock is released, or until it gives up a Patroni that is frozen."""
 
+    async def release(seconds, process):
+        await asyncio.sleep(seconds)
+        is_waiting = "Waiting to see whether Patroni stops" in evidence.current_log(member.agent)
+        if await member.release() and is_waiting and member.agent.process is process:
+            swarm.confirm("lock released through a stopping agent")
+
     async def stop_both(swarm, dice, host):
         member.is_stopping = True
-        stop = asyncio.create_task(swarm.stop(host))
-        await asyncio.sleep(dice.one(0.2, 2, 4))
-        is_waiting = "Waiting to see whether Patroni stops" in evidence.current_log(host)
-        if dice.chance(0.8) and await member.release() and is_waiting:
-            swarm.confirm("lock released through a stopping agent")
-        await stop
+        if dice.chance(0.8):
+            # With socket activation, a late request waits for the next start, after this event.
+            swarm.spawn(release(dice.one(0.2, 2, 4), host.process))
+        await swarm.stop(host)
         member.is_stopping = False
 
     hosts = [one for one in swarm.agents if one is agent or one not in swarm.busy]

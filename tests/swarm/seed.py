@@ -132,8 +132,11 @@ def settings_remain(swarm):
     agent busy. Like an oracle, it is repeated until it succeeds."""
     for agent in swarm.agents:
         if "acl" in swarm.variants:
+            # A wrong agent token outlasts a restart. With auto_encrypt, the agent then gets no
+            # certificate, cannot reach the servers, and accepts only its recovery token.
             for use in settings.TOKEN_USES:
-                agent.call("PUT", "/v1/agent/token/" + use, {"Token": swarm.management_token})
+                body = {"Token": swarm.management_token}
+                agent.call("PUT", "/v1/agent/token/" + use, body, token=settings.RECOVERY_TOKEN)
         agent.request("PUT", "/v1/agent/service/deregister/aliases")
         for name, check in agent.get_json("/v1/agent/checks").items():
             if "/" not in name and check["Type"] not in ("ttl", "alias"):
@@ -172,7 +175,7 @@ def reload_all(swarm, changes_of):
 
 
 async def converge(swarm, lasting, baseline):
-    reload_all(swarm, lambda agent: settings.final(swarm.dice, agent))
+    reload_all(swarm, lambda agent: settings.final(swarm, swarm.dice, agent))
     for step in (settings_remain, oracles.servers_are_missing, scratch_remains):
         if not await expect_no(swarm, step):
             return

@@ -69,6 +69,7 @@ RESTRICTIVE = {
     "limits.txn_max_req_len": (1000, 100_000),
 }
 
+RECOVERY_TOKEN = "recovery"
 TOKEN_USES = ("default", "agent", "dns", "replication", "config_file_service_registration")
 
 
@@ -112,7 +113,7 @@ def credentials(swarm, dice, agent):
         key = dice.choice(["acl.tokens." + use for use in TOKEN_USES] + older_keys)
         chosen[key] = swarm.token(dice)
         recovery = "acl.tokens.agent_recovery", "acl.tokens.agent_master", "acl_agent_master_token"
-        chosen[dice.choice(recovery)] = "recovery"
+        chosen[dice.choice(recovery)] = RECOVERY_TOKEN
         if agent.is_server and dice.chance(0.2):
             chosen["revoked_tokens"] = [dice.one(min(TOKENS), *swarm.revocable)]
     if "encrypt" in swarm.variants:
@@ -165,13 +166,16 @@ def any_settings(swarm, dice, agent):
     return chosen
 
 
-def final(dice, agent):
+def final(swarm, dice, agent):
     """Returns the settings with which the oracles run. The handler fails up to twice, and its key
     never changes."""
     script = 'echo >>"$0.runs"; test $(wc -l <"$0.runs") -gt $1 && touch "$0.handled"'
     args = ["sh", "-c", script, agent.data_dir, str(dice.one(0, 1, 2))]
     watch = dice.one({"type": "key", "key": "still"}, {"type": "keyprefix", "prefix": "still/"})
-    return {"dns_config.service_ttl": {"*": "5s"}, "watches": [watch | {"args": args}]}
+    chosen = {"dns_config.service_ttl": {"*": "5s"}, "watches": [watch | {"args": args}]}
+    if "acl" in swarm.variants:
+        chosen["acl.tokens.agent_recovery"] = RECOVERY_TOKEN
+    return chosen
 
 
 def write(swarm, agent, chosen):

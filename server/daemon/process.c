@@ -46,7 +46,7 @@ enum {
     PROCESS_PAD_BYTES = 1 << 17, /* The heap grows by at least this much at a time. */
     /* process_trim leaves this much at the top of the heap, which is enough for a health check. */
     PROCESS_SPARE_BYTES = 1 << 15,
-    /* The most newly freed heap that process_trim returns on the event loop. That takes a few
+    /* The most free heap that process_trim returns on the event loop. That takes a few
      * milliseconds. A worker returns more, in chunks of the second size. */
     PROCESS_TRIM_BYTES_MAX = 32 << 20,
     PROCESS_CHUNK_BYTES = 256 << 10,
@@ -87,7 +87,7 @@ void process_enlarge_pool(void)
 /* The job of process_trim. Only the event loop uses `running`. */
 static struct {
     uv_work_t request;
-    size_t free_bytes; /* at the last call, including the pages that are returned already */
+    size_t free_bytes;
     bool running;
 } process_trimmer;
 
@@ -142,10 +142,10 @@ void process_trim(uv_loop_t *loop)
     if (process_trimmer.running) {
         return;
     }
-    const size_t returned_bytes = process_trimmer.free_bytes;
-
+    /* Returned pages count as free too. They cannot be subtracted, because a large transaction may
+     * have used them again since the last call. */
     process_trimmer.free_bytes = mallinfo2().fordblks;
-    if (process_trimmer.free_bytes <= returned_bytes + PROCESS_TRIM_BYTES_MAX) {
+    if (process_trimmer.free_bytes <= PROCESS_TRIM_BYTES_MAX) {
         (void)malloc_trim(PROCESS_SPARE_BYTES);
         return;
     }

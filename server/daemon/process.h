@@ -22,8 +22,7 @@ void process_tame_allocator(bool started);
  * before the pool is first used. Cannot fail. */
 void process_enlarge_pool(void);
 /* Returns free pages in the middle of the heap to the system. A burst of requests leaves many such
- * pages behind. If very many have become free since the last call, as after a restore, a worker of
- * `loop` does this. */
+ * pages behind. If there are very many, as after a restore, a worker of `loop` does this. */
 void process_trim(uv_loop_t *loop);
 /* Drops the read-only pages of the program and its libraries from resident memory. Many of these
  * pages are needed only at startup. A page that is used again comes back from the page cache. This

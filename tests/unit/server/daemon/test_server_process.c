@@ -88,8 +88,6 @@ static void check_trim(size_t kept_every)
     assert_int_equal(uv_loop_alive(&loop), is_glibc_heap);
     assert_int_equal(uv_run(&loop, UV_RUN_DEFAULT), 0);
     assert_true(!is_glibc_heap || peak_bytes() - peak_before < BLOCK_COUNT / 8 * BLOCK_BYTES);
-    process_trim(&loop); /* Nothing has been freed since. */
-    assert_false(uv_loop_alive(&loop));
     for (size_t i = 0; i < BLOCK_COUNT; i++) {
         resident += is_resident(blocks[i]);
         if (i % kept_every == 0) {
@@ -101,7 +99,7 @@ static void check_trim(size_t kept_every)
     assert_int_equal(uv_loop_close(&loop), 0);
 }
 
-static void a_worker_returns_a_large_free_heap_once_and_spares_what_is_in_use(void **state)
+static void a_worker_returns_a_large_free_heap_and_spares_what_is_in_use(void **state)
 {
     (void)state;
     check_trim(1024);
@@ -116,7 +114,7 @@ static void the_worker_does_not_enlarge_a_heap_of_small_free_blocks(void **state
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_worker_returns_a_large_free_heap_once_and_spares_what_is_in_use),
+        cmocka_unit_test(a_worker_returns_a_large_free_heap_and_spares_what_is_in_use),
         cmocka_unit_test(the_worker_does_not_enlarge_a_heap_of_small_free_blocks),
     };
 

@@ -5,7 +5,8 @@ import itertools
 from history import spans, steps
 
 LINK_KINDS = ("cut", "delay", "degrade", "flap", "refuse")
-DISK_KINDS = ("freeze", "snapshot", "fill", "slow")
+STALL_KINDS = ("freeze", "snapshot")
+DISK_KINDS = (*STALL_KINDS, "fill", "slow")
 MACHINE_KINDS = ("power", "revert", "replace")
 CATCH_UP = 20  # seconds until a server that has lost data votes again
 RECOVERY = 12  # seconds until TCP and gossip work again after a network fault
@@ -102,6 +103,11 @@ class Contact:
     def __init__(self, history):
         self.servers, self.faults = history["servers"], list(faults(history))
         self.leaders = spans(history["leaders"], history["end"])
+        self.stalls = [
+            Fault(event["start"], event["end"], voters=event["hosts"])
+            for event in history["events"]
+            if event["kind"] in STALL_KINDS
+        ]
 
     def reaches_majority(self, host, active):
         """Returns whether some server can lead under the `active` faults, and the host reaches the
@@ -148,11 +154,10 @@ class Contact:
 
     def end_of_stall(self, host, time):
         """Returns the first moment from `time` on at which a majority has disks that respond."""
-        stalls = [fault for fault in self.faults if fault.voters and not fault.slows]
         return min(
             moment
-            for moment in (time, *(stall.end for stall in stalls if stall.end > time))
-            if self.reaches_majority(host, [f for f in stalls if f.start <= moment < f.end])
+            for moment in (time, *(stall.end for stall in self.stalls if stall.end > time))
+            if self.reaches_majority(host, [f for f in self.stalls if f.start <= moment < f.end])
         )
 
     def may_change_server(self, host, fault):

@@ -417,11 +417,11 @@ def test_the_incidents_are_added_up_for_each_layout_and_configuration(consul, mo
         "| **tutorial, sync, cuts (7)** |  |  |  |  |  |  |  |",
         "| ours, recommended | 70 | 0 | 0 | 0 | 0 | 0 | 0 |",
         "| consul with `min_quorum`, recommended | 70 | 0 | 0 | 0 | 0 | 0 | 0 |",
-        "| consul with its defaults, recommended | 52 | 2 | 2.5 | 6 | 0 | 2 | 0 |",
+        "| consul without `min_quorum`, recommended | 52 | 2 | 2.5 | 6 | 0 | 2 | 0 |",
         "| **gitlab, sync, cuts (6)** |  |  |  |  |  |  |  |",
         "| ours, recommended | 60 | 0 | 0 | 0 | 0 | 0 | 0 |",
         "| consul with `min_quorum`, recommended | 60 | 0 | 0 | 0 | 0 | 0 | 1 |",
-        "| consul with its defaults, recommended | 60 | 0 | 0 | 0 | 0 | 0 | 0 |",
+        "| consul without `min_quorum`, recommended | 60 | 0 | 0 | 0 | 0 | 0 | 0 |",
     ]
 
 

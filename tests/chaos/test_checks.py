@@ -270,6 +270,7 @@ def test_frozen_disks_must_not_remove_a_name():
         (event("freeze", "pg1 pg2 pg3", 0, 60), "pause", 61, False),
         (event("freeze", "pg1 pg2 pg3", 30, 60), "kill", 61, False),
         (event("freeze", "pg1", 0, 60), "kill", 61, False),
+        (event("fill", "pg1 pg2 pg3", 0, 60), "kill", 61, False),
         (event("slow", "pg1 pg2 pg3", 0, 60, sync_seconds=0.5), "kill", 61, False),
     ],
 )
@@ -778,10 +779,10 @@ def test_the_summary_has_both_configurations_of_consul_in_each_layout(tmp_path):
     assert campaign.summary(seeds, products).splitlines()[2:] == [
         "| **Database hosts are the servers (2)** | | | | | | | | | |",
         "| Consul with `min_quorum` | 60 | 30 | 0 | 0 | 0 | 0 | 0 | 0 | 0 |",
-        "| Consul with its defaults | 20 | 10 | 0 | 0.5 | 10 | 2 | 2 | 0 | 0 |",
+        "| Consul without `min_quorum` | 20 | 10 | 0 | 0.5 | 10 | 2 | 2 | 0 | 0 |",
         "| **Dedicated servers (1)** | | | | | | | | | |",
         "| Consul with `min_quorum` | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 |",
-        "| Consul with its defaults | 91 | 91 | 0 | 0 | 0 | 0 | 0 | 1 | 2 |",
+        "| Consul without `min_quorum` | 91 | 91 | 0 | 0 | 0 | 0 | 0 | 1 | 2 |",
     ]
 
 

@@ -18,7 +18,7 @@ from harness.topics.deployment import Deployment
 # Consul's configurations in the comparisons, and their descriptions. By default, autopilot removes
 # a failed server, which ends the sessions on that host. min_quorum prevents that.
 MIN_QUORUM = "consul"
-CONSULS = {MIN_QUORUM: "with `min_quorum`", "consul-defaults": "with its defaults"}
+CONSULS = {MIN_QUORUM: "with `min_quorum`", "consul-defaults": "without `min_quorum`"}
 
 # These policies give Consul's tokens the permissions in docs/reference/site.md.
 HOST_POLICY = """

@@ -15,13 +15,13 @@ import psutil
 
 from harness import wait_for
 from harness.topics import descriptors
+from harness.topics.releases import NEW_LEVEL
 
 from . import settings
 from .dice import Dice
 from .names import SERVICES
 
 STATE_PATHS = ("kv/?recurse&", "session/list?", "health/state/any?", "catalog/nodes?", "query?")
-FEATURE_LEVEL = 10
 COMPACT_FREE_BYTES = 16 << 20  # A store may keep this much, and half of its data's size.
 
 
@@ -144,7 +144,7 @@ def feature_level_is_wrong(swarm):
     """The level may have risen during a trial, while the server that holds it was removed."""
     levels = {server.gauge("server.feature_level") for server in swarm.sites[0].servers}
     is_held = "feature_level_max" in swarm.agents[0].extra
-    if len(levels) > 1 or not (is_held or levels == {FEATURE_LEVEL}):
+    if len(levels) > 1 or not (is_held or levels == {NEW_LEVEL}):
         return levels
     if "trial" in swarm.variants:
         swarm.confirm("level %d after a trial" % min(levels))

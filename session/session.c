@@ -640,6 +640,7 @@ static void session_list_indexed(struct store_txn *txn, struct memo *memo, struc
     const size_t count = store_bytes(txn, &found).size / sizeof(*ids);
 
     if (count > 1) {
+        /* NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): the buffer is not empty. */
         qsort(ids, count, sizeof(*ids), session_id_compare);
     }
     for (size_t i = 0; i < count; i++) {

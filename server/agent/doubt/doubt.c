@@ -717,6 +717,7 @@ static struct service *service_obtain(struct doubt *doubt, struct slice name)
 
     LIST_FOREACH(service, &doubt->services, entry)
     {
+        /* NOLINTNEXTLINE(clang-analyzer-unix.Malloc): service_free unlinks before it frees. */
         if (slice_equal(service->name, name)) {
             return service;
         }

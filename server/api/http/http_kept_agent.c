@@ -100,7 +100,7 @@ void http_kept_query_begin(struct http_request *request, struct http_kept_query 
         query->base = base;
         base->pins++;
     }
-    http_put_header_number(out, HTTP_DELTA_HEADER, query->base == NULL ? 0 : base->id);
+    http_put_header_number(out, HTTP_DELTA_HEADER, query->base == NULL ? 0 : query->base->id);
 }
 
 bool http_kept_query_read_head(struct http_kept_query *query, struct slice head)

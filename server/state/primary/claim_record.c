@@ -165,6 +165,7 @@ static struct slice directory_descend(struct slice parent, const struct slice *p
     size_t most = CLAIMS_DROPPED - 1, found = 0;
 
     for (size_t i = 0; i < count; i++) {
+        /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): only an empty list is NULL. */
         struct slice rest = prefixes[i];
         const char *slash =
             slice_take_prefix(&rest, parent) ? memchr(rest.data, '/', rest.size) : NULL;
@@ -205,6 +206,7 @@ static struct slice claims_find_crowd(struct store_txn *txn, struct buffer *text
     const size_t count = store_bytes(txn, &list).size / sizeof(*prefixes);
 
     if (count > 1) {
+        /* NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): the buffer is not empty. */
         qsort(prefixes, count, sizeof(*prefixes), prefix_compare);
     }
     for (int depth = 0; depth < DIRECTORY_DEPTH_MAX; depth++) {

@@ -40,7 +40,7 @@ static bool name_is_plain(struct slice name)
     for (size_t i = 0; i < name.size; i++) {
         const char c = slice_lower(name.data[i]);
 
-        if (!ascii_is_digit(c) && (c < 'a' || c > 'z') && memchr("-._:", c, 4) == NULL) {
+        if (!ascii_is_digit(c) && (c < 'a' || c > 'z') && (c == '\0' || !strchr("-._:", c))) {
             return false;
         }
     }

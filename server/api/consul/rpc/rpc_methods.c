@@ -189,7 +189,7 @@ static const char *path_take(const char *text, char end, char path[RPC_PATH_BYTE
 
 static bool holds(const char *when, const struct rpc_body *call)
 {
-    char path[RPC_PATH_BYTES];
+    char path[RPC_PATH_BYTES] = "";
     const char *rest = path_take(when, '=', path);
 
     if (path[0] == '#') {

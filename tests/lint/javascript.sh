@@ -1,7 +1,7 @@
 #!/bin/sh
 # Checks the JavaScript of the web UI, manual and tests with prettier and eslint. With --fix, it first
-# formats the files. It needs the packages nodejs (18.18 or later) and npm. The first run downloads
-# the pinned tools to build/lint.
+# formats the files. It needs Node.js 26 and npm. The first run downloads the pinned tools to
+# build/lint.
 #
 # To update a tool, edit package.json and run this command in tests/lint:
 #     npm install --package-lock-only --omit-lockfile-registry-resolved

@@ -132,7 +132,7 @@ async function deletableKeys(directory) {
     used.Running
       ? `${directory} holds keys of the running cluster ${used.Cluster}.`
       : `${directory} holds keys of the cluster ${used.Cluster}, which may be running. ` +
-        "The token may not read its leader key.",
+          "The token may not read its leader key.",
   );
 }
 

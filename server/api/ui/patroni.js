@@ -190,9 +190,9 @@ function memberRows({ Holder, Members, Instances, FormerPrimaries, LostMembers =
   const fails = (name) =>
     Boolean(
       !members.has(name) ||
-        members.get(name).Down ||
-        members.get(name).Streaming === false ||
-        instances.get(name)?.some((one) => one.Checks.length),
+      members.get(name).Down ||
+      members.get(name).Streaming === false ||
+      instances.get(name)?.some((one) => one.Checks.length),
     );
   const order = (a, b) =>
     formers.has(b) - formers.has(a) ||

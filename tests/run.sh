@@ -29,7 +29,7 @@ packages_deep="clang clang-tidy libclang-rt-dev podman podman-compose crun netav
 iptables debootstrap git etcd-server etcd-client python3-etcd ansible-core ansible-lint
 openssh-server sudo elfutils libfaketime python3-matplotlib dbus dnf rpm wrk"
 packages_drivers="python3-sqlalchemy python3-psycopg python3-psycopg-pool python3-asyncpg
-ruby-activerecord ruby-pg default-jdk-headless libpostgresql-jdbc-java libhikaricp-java golang-go
+ruby-activerecord ruby-pg default-jdk-headless libpostgresql-jdbc-java libhikaricp-java
 golang-github-lib-pq-dev golang-github-jackc-pgx-v4-dev"
 
 fail() {
@@ -53,6 +53,16 @@ require_privileges() {
     losetup --find >/dev/null || fail "--$label needs loop devices, to freeze and fill disks"
 }
 
+# require_version NAME MINIMUM URL COMMAND...: the first number in the command's output is the
+# version. Debian's packages of these programs are too old.
+require_version() {
+    name=$1 minimum=$2 url=$3
+    shift 3
+    found=$("$@" 2>/dev/null | grep -o '[0-9][0-9.]*' | head -n 1)
+    printf '%s\n' "$minimum" "$found" | sort --check=quiet --version-sort ||
+        fail "--$label needs $name $minimum or later in PATH (found: ${found:-none}); see $url"
+}
+
 label=default
 case ${1:-} in
 --system | --deep | --analysis | --release | --dist | --current | --consul)
@@ -68,10 +78,16 @@ if [ $label = default ]; then
     preset=dev targets=all
 else
     require_privileges
+    case $label in system | deep | analysis | current)
+        require_version Node.js 26 https://nodejs.org/en/download node --version
+        ;;
+    esac
+    case $label in deep | release | current)
+        require_version Go 1.27 https://go.dev/dl/ go version
+        ;;
+    esac
     preset=release targets=programs
     packages="$packages $packages_system"
-    # Third-party nodejs packages include npm and conflict with Debian's.
-    command -v npm >/dev/null || packages="$packages nodejs npm"
     [ $label = system ] || packages="$packages $packages_deep"
     [ $label != deep ] || packages="$packages $packages_drivers"
     [ $label != current ] || packages="$packages $packages_drivers" targets=proconsul

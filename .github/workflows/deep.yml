@@ -23,6 +23,12 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
       - run: git config --global --add safe.directory "$PWD" && sh tests/run.sh --${{ matrix.label }}
       - uses: actions/upload-artifact@v4
         if: failure()

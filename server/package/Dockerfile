@@ -4,7 +4,7 @@
 # Any Debian 12 or 13 image.
 ARG BASE=docker.io/library/debian:13-slim
 # Only the target `discover` needs this image.
-ARG GO_BASE=docker.io/library/golang:1.26
+ARG GO_BASE=docker.io/library/golang:1.27
 
 FROM ${BASE} AS build
 COPY server/package/debian.sh /

@@ -131,19 +131,17 @@ def test_the_page_lists_the_tested_drivers_and_calls(route):
 
 @pytest.fixture(name="job", scope="module")
 def build_programs(tmp_path_factory):
-    """Debian's Go builds Debian's drivers, but is too old for those in go.mod."""
-    directory, go = tmp_path_factory.mktemp("programs") / "drivers", ROOT + "/build/go"
+    """The Go drivers are those of Debian's packages, and the newer ones in go.mod."""
+    directory = tmp_path_factory.mktemp("programs") / "drivers"
     shutil.copytree(SOURCES, directory)
-    debian = ["env", "GOROOT=", "GO111MODULE=off", "GOPATH=/usr/share/gocode", "/usr/bin/go"]
-    current = ["env", "GOROOT=", "CGO_ENABLED=0", go + "/bin/go"]
+    debian = ["env", "GO111MODULE=off", "GOPATH=/usr/share/gocode", "go"]
     for command in (
         ["npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund"],
         ["javac", "-cp", CLASS_PATH, "WithJdbc.java"],
         [*debian, "build", "-o", "pgx4", "writers.go", "with_pgx4.go"],
         [*debian, "build", "-o", "pq-debian", "writers.go", "with_pq.go"],
-        ["sh", ROOT + "/tests/tools/get_conda.sh", go, go, "go-nocgo=1.26"],
-        [*current, "build", "-o", "pgx5", "writers.go", "with_pgx5.go"],
-        [*current, "build", "-o", "pq-current", "writers.go", "with_pq.go"],
+        ["go", "build", "-o", "pgx5", "writers.go", "with_pgx5.go"],
+        ["go", "build", "-o", "pq-current", "writers.go", "with_pq.go"],
     ):
         with online():
             run_program(command, cwd=directory, timeout=900, check=True)

@@ -4,8 +4,9 @@
 # It needs dpkg-dev, and what build.sh needs. GOARCH may be amd64 or arm64.
 #
 # The package's `copyright` file has the terms and the version of each Go module. Before a release,
-# update them with `go get github.com/hashicorp/go-discover@latest` and `go mod tidy` in this
-# directory, and run `sh tests/run.sh --release -R cloud`.
+# update them with `go get -u .` and `go mod tidy` in this directory, and run
+# `sh tests/run.sh --release -R cloud`. Keep the version of aliyungo, because go-discover does not
+# compile with later ones.
 set -eu
 umask 022
 

@@ -70,7 +70,8 @@ set(THREADED "^test_(wal|kv_store|dns|server)")
 # These tests add no threads to those of the others. They are slow under ThreadSanitizer, or start
 # threads after a fork, which it does not support.
 string(CONCAT NOT_UNDER_TSAN "^test_(dns_(cache|classes|primary|resolver)|wal_damage|"
-                             "server_(http_(gzip|listing|stream)|repair|mirror_feed|consensus_unknown))$")
+                             "server_(http_(gzip|listing|stream)|repair|mirror_feed|"
+                             "consensus_(share|unknown)))$")
 # These tests compute for so long under ASan that CI has no time to repeat them.
 string(CONCAT SLOW_UNDER_ASAN "^test_(dns_(cache|classes|mirror|primary|resolver)|patroni_index|"
                               "wal_damage|state_(authorize|interrupts|journal|limit|random)|"

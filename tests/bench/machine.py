@@ -21,7 +21,7 @@ PAGE = os.path.join(ROOT, "docs", "internals", "performance.md")
 PRODUCTS = ("proconsul", "consul")
 # Warn if unrelated processes use more than this percentage of the machine's CPU time.
 OTHERS_PCT_MAX = 10
-LOG_STORE = "Consul's log store", "`wal`, but the default BoltDB in sites in which a server is killed"
+LOG_STORE = "Consul's log store", "`wal`, but BoltDB in sites in which a server is killed"
 ERRORS = (loads.LoadError, AssertionError, OSError, ValueError, ProcessFailure, SetupError)
 
 

@@ -111,6 +111,17 @@ def caught_up(sites, name):
     )
 
 
+def finish_a_round(sites):
+    """Waits for the end of a round in each secondary, without changing a replicated record."""
+    began = time.time()
+    sites.primary.call("PUT", "/v1/acl/token", {"Local": True})
+
+    def has_finished(agent):
+        return datetime.datetime.fromisoformat(report(agent)["LastSuccess"]).timestamp() > began
+
+    wait_for("a round in all secondaries", lambda: all(map(has_finished, sites.agents)), 90)
+
+
 def test_every_server_reports_the_status(sites):
     for name, kind in (("dc2", "tokens"), ("dc3", "policies")):
         caught_up(sites, name)
@@ -358,13 +369,14 @@ def test_an_outage_does_not_affect_known_tokens_even_across_restarts(sites):
     for agent in sites.agents:
         assert timed(patroni_round, agent, "before")[1] < 2.5
     # Clients give up on requests that wait for the primary, and a server stops while others still
-    # wait.
+    # wait. The kernel can still deliver these requests after the cut, so they must change nothing.
+    body = b'{"Policies": [{"Name": "missing"}]}'
     stopping = sites["dc4"].servers[0]
     clients = [socket.create_connection((stopping.address, HTTP_PORT)) for _ in range(4)]
     for client, secret in zip(clients, ("unknown", MASTER) * 2):
         client.sendall(
             b"PUT /v1/acl/token HTTP/1.1\r\nHost: localhost\r\nX-Consul-Token: %s\r\n"
-            b"Content-Length: 2\r\n\r\n{}" % secret.encode()
+            b"Content-Length: %d\r\n\r\n%s" % (secret.encode(), len(body), body)
         )
     assert writes(stopping, token) == 200
     for client in clients[:2]:
@@ -436,15 +448,10 @@ def test_a_restored_primary_stops_replication_if_records_would_change(sites):
         return token
 
     save_and_restore(lambda: None)
-    restored = time.time()
-    for name in ("dc2", "dc3"):
-        caught_up(sites, name)
-    wait_for(
-        "a round in dc4",
-        lambda: datetime.datetime.fromisoformat(report(sites.agents[2])["LastSuccess"]).timestamp()
-        > restored,
-        90,
-    )
+    # The first round may have begun before the restore. Until a later one has ended, a secondary
+    # cannot tell a new record from one that the restore has brought back.
+    for _ in range(2):
+        finish_a_round(sites)
     assert all(report(agent)["Running"] for agent in sites.agents)
 
     token = save_and_restore(new_token)

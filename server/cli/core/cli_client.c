@@ -747,12 +747,12 @@ static void client_adapt_names(struct buffer *out, struct slice json)
 
 json_t *cli_parse_response(const char *path, struct slice response, struct errmsg *err)
 {
-    enum { FLAGS_DEPTH = 2 }; /* the list and an entry */
+    const bool list = slice_starts_with(text_trim(response), SLICE_LITERAL("["));
     struct buffer json = {0};
 
     /* No client chooses the name of a member in a response about keys. */
     if (slice_starts_with(slice_from_text(path), SLICE_LITERAL("/v1/kv/"))) {
-        json_quote_flags(&json, response, FLAGS_DEPTH);
+        json_quote_flags(&json, response, list ? 2 : 1);
     } else {
         client_adapt_names(&json, response);
     }

@@ -93,8 +93,8 @@ enum { CLI_NO_RESPONSE = -1 };
  * was none, or if its TLS handshake was rejected. */
 int cli_last_status(void);
 
-/* Parses the response for `path` as cli_fetch_next does. Returns a value to release with
- * json_decref(), or NULL with a message in `err`. */
+/* Parses the response for `path`, or one element of such a list, as cli_fetch_next does. Returns a
+ * value to release with json_decref(), or NULL with a message in `err`. */
 json_t *cli_parse_response(const char *path, struct slice response, struct errmsg *err);
 
 /* Sends one request to the agent and reads the response into `out`. The agent's address comes from

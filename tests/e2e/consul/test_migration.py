@@ -1279,6 +1279,19 @@ def test_the_rehearsal_waits_for_gossip_after_a_restart(site):
     assert status == 0 and output.count("Waiting for Consul") == 1 and "Ready" in output
 
 
+def test_the_comparison_tells_all_flags_apart(site, monkeypatch, dice):
+    server, fake, _ = site
+    numbers = [0, 2**63 - 1, 2**63, 2**64 - 1, *(dice.getrandbits(64) for _ in range(20))]
+    keys = [{"Key": "flags/%d" % one, "Flags": one, "ModifyIndex": 7} for one in numbers]
+    monkeypatch.setattr(fake, "records", [*fake.records, *((2, key) for key in keys)])
+    listed = [key | {"Value": None, "LockIndex": 0} for key in keys]
+    monkeypatch.setattr(fake, "lists", {"/v1/kv/": listed})
+    assert "%d keys, 0 sessions" % len(keys) in run("rehearse", server)[1]
+    for key in listed:
+        key["Flags"] ^= 1
+    assert "%d records differ" % len(keys) in run("rehearse", server)[1]
+
+
 def test_the_comparison_passes_over_records_that_were_left_out(site, monkeypatch):
     server, fake, _ = site
     node, long = {"Node": "db", "Address": "10.0.0.1"}, "x" * 65537

@@ -259,7 +259,8 @@ def response_properties(server, method, path, body, token):
     if headers.get_content_type() == "application/json" and text:
         yield from stable_names.paths_in(json.loads(text))
     else:
-        yield text.decode()
+        # Only the start of a denial is promised.
+        yield re.sub(r"(?<=Permission denied): .*", "", text.decode())
 
 
 def metric_properties(server):

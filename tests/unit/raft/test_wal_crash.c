@@ -28,6 +28,7 @@ static void child_run(int fd)
 {
     struct test_log log;
     test_log_init(&log);
+    log.options.idle_ms = WAL_IDLE_MS;
     log.options.on_durable = report_durable;
     log.options.segment_bytes = WAL_SEGMENT_BYTES_MIN;
     report_fd = fd;

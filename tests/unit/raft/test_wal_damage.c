@@ -24,9 +24,6 @@ static int setup(void **state)
 static void init(struct test_log *log)
 {
     test_log_init(log);
-    /* Do not write an idle mark (the empty batch that follows a period without writes) unless a
-     * test asks for one. The files then look as if the server had crashed under load. */
-    log->options.idle_ms = 3600 * 1000;
     log->options.segment_bytes = WAL_SEGMENT_BYTES_MIN;
 }
 

@@ -136,7 +136,6 @@ static void init(struct test_log *log)
 {
     test_log_init(log);
     log->options.full_retry_ms = 1;
-    log->options.idle_ms = 3600 * 1000;
     log->options.segment_bytes = WAL_SEGMENT_BYTES_MIN;
 }
 

@@ -108,6 +108,7 @@ static void init(struct test_log *log)
 {
     test_log_init(log);
     log->options.stepped = true;
+    log->options.idle_ms = WAL_IDLE_MS; /* These tests have their own clock. */
     log->options.segment_bytes = WAL_SEGMENT_BYTES_MIN;
 }
 

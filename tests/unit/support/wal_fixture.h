@@ -130,6 +130,9 @@ static inline void test_log_init(struct test_log *log)
         .files = &test_files,
         .segment_bytes = TEST_SEGMENT_BYTES,
         .cache_bytes = 1024,
+        /* No idle mark is written unless a test asks for one, so the files do not depend on timing.
+         * They look as if the server had crashed under load. */
+        .idle_ms = 3600 * 1000,
         .context = log,
         .on_durable = test_on_durable,
         .on_failed = test_on_failed,

@@ -229,8 +229,7 @@ def test_an_archive_is_not_compressed_twice(one, tmp_path):
         assert "state.bin" in archive.getnames()
 
 
-def test_a_client_that_disconnects_during_a_response_leaks_nothing(one):
-    before = one.memory_mib()
+def disconnect_during_responses(one):
     for number in range(200):
         reader = Reader(one, "/v1/kv/large/?recurse" if number % 2 else "/v1/health/state/any")
         if number % 4 > 1:
@@ -239,6 +238,16 @@ def test_a_client_that_disconnects_during_a_response_leaks_nothing(one):
     head, body = Reader(one, "/v1/kv/large/?recurse").read_all()
     assert "content-encoding: gzip" in head
     assert len(json.loads(body)) == VALUES
+
+
+def test_a_client_that_disconnects_during_a_response_disturbs_no_other(one):
+    disconnect_during_responses(one)
+
+
+@pytest.mark.unsanitized  # ASan keeps freed memory in its quarantine, and finds leaks by itself.
+def test_a_client_that_disconnects_during_a_response_leaks_nothing(one):
+    before = one.memory_mib()
+    disconnect_during_responses(one)
     wait_for("the memory to be released", lambda: one.memory_mib() <= before + MEMORY_MIB_MAX, 60)
 
 

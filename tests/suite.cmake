@@ -63,9 +63,9 @@ proconsul_test(tidy analysis COST 500
 # --- unit tests ---
 # These tests need namespaces or socket filters.
 set(PRIVILEGED "^test_server_(resolve|relay_outage)$")
-# These tests pass hundreds of megabytes through zlib or Jansson, which takes too long for the
-# default tests.
-set(BULKY "^test_server_(agent_store|http_gzip)$")
+# These tests compute for too long in the default tests' build, which is not optimized.
+string(CONCAT BULKY "^test_(state_(cost|interrupts)|"
+                    "server_(agent_store|consensus_share|http_(chunks|gzip|listing)))$")
 set(THREADED "^test_(wal|kv_store|dns|server)")
 # These tests add no threads to those of the others. They are slow under ThreadSanitizer, or start
 # threads after a fork, which it does not support.
@@ -168,10 +168,8 @@ proconsul_simulation(sim_site system site_sim --first 2 --seeds 7)
 proconsul_simulation(sim_site_full deep site_sim --first 9 --seeds 16)
 proconsul_simulation(sim_site_damage system site_sim --fault damage --seeds 2)
 proconsul_simulation(sim_site_damage_full deep site_sim --fault damage --first 3 --seeds 6)
-proconsul_simulation(sim_site_backup default site_sim --fault backup --acl --seeds 3)
-proconsul_simulation(sim_site_backup_more system site_sim --fault backup --acl --first 4 --seeds 12)
-proconsul_simulation(sim_site_entries default site_sim --fault entries --acl --seeds 1)
-proconsul_simulation(sim_site_entries_more system site_sim --fault entries --acl --first 2 --seeds 6)
+proconsul_simulation(sim_site_backup system site_sim --fault backup --acl --seeds 15)
+proconsul_simulation(sim_site_entries system site_sim --fault entries --acl --seeds 7)
 proconsul_simulation(sim_site_errors system site_sim --fault errors --seeds 3)
 proconsul_simulation(sim_site_fleet system site_sim --fault fleet --seeds 3)
 proconsul_simulation(sim_site_fleet_full deep site_sim --fault fleet --first 4 --seeds 9)
@@ -199,7 +197,7 @@ proconsul_simulation(sim_site_frozen deep site_sim --fault frozen --seeds 4)
 proconsul_site_fault(sim_site_link 1 --fault link --layout combined --acl)
 proconsul_site_fault(sim_site_snapshot 2 --fault snapshot)
 proconsul_site_fault(sim_site_starve 1 --fault starve --acl)
-proconsul_site_fault(sim_site_stutter 2 --fault stutter)
+proconsul_simulation(sim_site_stutter system site_sim --fault stutter --seeds 3)
 proconsul_simulation(sim_site_stutter_full deep site_sim --fault stutter --first 4 --seeds 12)
 proconsul_simulation(sim_site_star deep site_sim --fault star --seeds 4)
 proconsul_simulation(sim_site_settings deep site_sim --fault reboot --random-settings --seeds 4)
@@ -218,13 +216,13 @@ proconsul_simulation(sim_site_unsaved_full deep site_sim --seed 941186)
 # In this seed, one server sees a dead server as failed, and the other sees it as left.
 proconsul_simulation(sim_site_failed_or_left deep site_sim --seed 940038)
 proconsul_simulation(sim_site_fence deep site_sim --fault fence --acl --seeds 6)
-proconsul_simulation(sim_site_absence default site_sim --fault absence --seeds 3)
+proconsul_simulation(sim_site_absence system site_sim --fault absence --seeds 3)
 proconsul_simulation(sim_site_absence_acl deep site_sim --fault absence --acl --first 4 --seeds 12)
 proconsul_simulation(sim_site_resume deep site_sim --fault resume --layout dedicated --seeds 3)
 proconsul_simulation(sim_site_forge system site_sim --fault forge --seeds 2)
 proconsul_site_fault(sim_site_unseen 1 --fault unseen)
 set(doubt site_sim --fault doubt --rule on --layout dedicated)
-proconsul_simulation(sim_site_doubt default ${doubt} --seeds 1)
+proconsul_simulation(sim_site_doubt system ${doubt} --seeds 1)
 proconsul_simulation(sim_site_doubt_files deep ${doubt} --setup files --acl --seeds 3)
 proconsul_simulation(sim_site_doubt_balancer deep ${doubt} --setup balancer --seeds 3)
 proconsul_simulation(sim_site_crowd deep site_sim --fault crowd --rule on --layout dedicated --seed 1)
@@ -247,7 +245,7 @@ proconsul_gossip_simulation(gossip_halves system cut 50 25 60 1)
 proconsul_gossip_simulation(gossip_pool system pool 100 0 0)
 proconsul_gossip_simulation(gossip_stories system stories 1 100)
 
-proconsul_test(model_early_failover default COST 20 COMMAND sh tests/sim/model/check.sh)
+proconsul_test(model_early_failover system COST 20 COMMAND sh tests/sim/model/check.sh)
 proconsul_test(model_early_failover_variants deep COST 20 COMMAND sh tests/sim/model/check.sh all)
 proconsul_test(mutants deep COST 500 COMMAND ${NICE} ${PYTHON} tests/sim/mutants/run
                                              ${CMAKE_CURRENT_BINARY_DIR}/sim_mutants)

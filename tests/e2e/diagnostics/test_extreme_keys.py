@@ -11,8 +11,6 @@ from harness import Site, wait_for
 from harness.topics.doctor import run_doctor
 from harness.topics.patroni_records import LEADER, MIB, REPLICA, MemberRecords, clusters, healthy
 
-pytestmark = pytest.mark.default
-
 CONFIG = {"telemetry": {"prometheus_retention_time": "1m", "disable_hostname": True}}
 NUMBERS = [
     0,

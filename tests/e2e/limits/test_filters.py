@@ -14,8 +14,6 @@ import pytest
 from harness import Site, wait_for
 from harness.topics.patroni_records import MemberRecords
 
-pytestmark = pytest.mark.default
-
 CHECKS = 40
 COSTLY = ' matches "(.?){300}#"'
 TOO_MUCH = b"The filter needs too much work for one record"

@@ -10,8 +10,6 @@ import yaml
 from harness import blocks
 from harness.topics.site_files import SERVERS, Directory, site, tree
 
-pytestmark = pytest.mark.default
-
 SHOP = f"create -server {SERVERS} -database s1,db=fd00::11 -scope shop -app app=10.1.0.21"
 # These mean something to YAML, to a format string or to a parser of Unicode.
 CHUNKS = [

@@ -332,9 +332,8 @@ endforeach()
 string(CONCAT SLOW_FILES "test_(acl.*|alerts|asking|bootstrap|client_dns|cluster|container|damage|"
               "datacenters|demo|disk|dns_(clients|faults|recipes)|doctor|early_failover|encryption|"
               "explain|failure_detection|fleet|founding|gossip|growth|harness|manual|membership|"
-              "migration|network|package|partition|patroni|pause|prediction|primary_checks|rejoin|"
-              "rpc|site_removal|soak|spool|streaming|paused_server|tls|tutorial|upgrade|wan|"
-              ".*guides?)[.]py$")
+              "migration|network|package|partition|patroni|pause|prediction|rejoin|rpc|soak|spool|"
+              "site_removal|streaming|paused_server|tls|tutorial|upgrade|wan|.*guides?)[.]py$")
 # The deep, release or dist tests of these files take ten minutes or more.
 string(CONCAT SLOWEST_FILES "/test_(ansible.*|container|etcd_guide|migration_guide|prediction_live|"
               "release_files|runbooks|schedules)[.]py$")

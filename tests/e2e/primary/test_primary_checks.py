@@ -274,6 +274,8 @@ def test_an_agent_hides_the_tags_of_its_superseded_member_and_keeps_them_in_the_
     # The agent removes this foreign instance in a comparison with the catalog.
     foreign = {"Node": agent.name, "SkipNodeUpdate": True, "Service": {"Service": "foreign"}}
     agent.call("PUT", "/v1/catalog/register", foreign)
+    # A server's next comparison can be 75 s away, unless a node changes.
+    agent.call("PUT", "/v1/catalog/register", {"Node": scope, "Address": "192.0.2.1"})
     wait_for("the comparison", lambda: not agent.get_json("/v1/catalog/service/foreign"))
     agent.call("DELETE", "/v1/kv/service/%s/leader" % scope)
     assert start_member(agent, scope)("leader", "db1")

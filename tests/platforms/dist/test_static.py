@@ -116,12 +116,16 @@ def test_a_data_directory_and_a_backup_move_to_the_other_architecture(writer, re
         server.kill()
         server.start()
         assert state() == written
-        assert server.request("DELETE", "/v1/kv/?recurse")[0] == 200
+
+    # Only another site gets the backup's sessions and locks.
+    cluster = Site(1)
+    server = cluster.servers[0]
+    confine(server, reader)
+    with cluster:
         assert server.request("PUT", "/v1/snapshot", backup)[0] == 200
-        # A restore raises the indexes.
-        assert [{**entry, "ModifyIndex": 0} for entry in state()[0]] == [
-            {**entry, "ModifyIndex": 0} for entry in written[0]
-        ]
+        # The indexes of restored keys depend on the site's log.
+        indexes = {"CreateIndex": 0, "ModifyIndex": 0}
+        assert [key | indexes for key in state()[0]] == [key | indexes for key in written[0]]
 
 
 def test_the_arm64_program_can_be_loaded_into_pages_of_64_kib():

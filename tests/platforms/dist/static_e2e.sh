@@ -10,11 +10,11 @@ cd "$(dirname "$0")/../../.."
 directory=build/static-program${1:+-$1}
 architecture=$(dpkg --print-architecture)
 
-# run_tests ARGUMENT...: runs the common tests and further ones, below the command in $wrapper. Two
+# run_tests ARGUMENT...: runs the common tests and further ones, below the command in $wrapper. Three
 # tests move the clock with a preloaded library, which a statically linked program ignores.
 run_tests() {
     $wrapper /usr/bin/python3 -m pytest -q \
-        -k 'not (reload_takes_both_files or chain_comes_from_the_trusted_cas)' \
+        -k 'not (reload_takes_both_files or chain_comes_from_the_trusted_cas or resumed_session)' \
         tests/e2e/agents/test_check_types.py tests/e2e/daemon/test_host_names.py \
         tests/e2e/daemon/test_process.py tests/e2e/tls/test_tls.py "$@"
 }

@@ -13,7 +13,10 @@ build)
     PKG_CONFIG_LIBDIR=/usr/lib/aarch64-linux-gnu/pkgconfig cmake -B build/arm64 -DPROCONSUL_TESTS=ON
     cmake --build build/arm64 --target $(find tests/unit -name 'test_*.c' | xargs basename -s .c)
     ;;
-unit) python3 tests/tools/tally.py build/arm64 -j "$(nproc)" -R '^test_' ;;
+unit)
+    # With all of their rounds, the longest tests would exceed their time limit in the emulator.
+    FEW_ROUNDS=1 python3 tests/tools/tally.py build/arm64 -j "$(nproc)" -R '^test_'
+    ;;
 *)
     echo "usage: arm64.sh build|unit" >&2
     exit 2

@@ -197,9 +197,11 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
 def test_patronis_settings_are_valid_and_work_with_debians_template(site):
     with recent_patroni() as modules:
         host = boot(site, 11, {modules: "/opt/patroni"})
+        # The template takes the port after those of all clusters, whatever their version.
+        run(host, "rm -r /etc/postgresql/*")
         run(
             host,
-            "dpkg -i /opt/proconsul_*.deb; pg_dropcluster 15 main; ip route add default dev eth0\n"
+            "dpkg -i /opt/proconsul_*.deb; ip route add default dev eth0\n"
             "proconsul site create -server db=10.0.0.11 -database db -scope 15-Main "
             "-namespace /postgresql-common/ -existing\n"
             "proconsul site add -replace db -database db -scope patroni -port 5433 -pg-version 15\n"

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
+#include <sys/time.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -45,4 +46,15 @@ time_t time(time_t *out)
         *out = now.tv_sec;
     }
     return now.tv_sec;
+}
+
+/* From version 3.2 on, OpenSSL reads the age of a session with this function. */
+int gettimeofday(struct timeval *out, void *zone)
+{
+    struct timespec now = {0};
+
+    (void)zone;
+    (void)clock_gettime(CLOCK_REALTIME, &now);
+    TIMESPEC_TO_TIMEVAL(out, &now);
+    return 0;
 }

@@ -49,6 +49,7 @@ struct daemon_life {
     struct daemon *daemon;
     uv_loop_t loop;
     uv_signal_t on_term, on_int, on_hup;
+    uv_timer_t reload; /* runs between a SIGHUP and its reload */
     struct reload_socket reload_socket;
     uv_timer_t watchdog;
     uv_timer_t close_guard;
@@ -451,17 +452,26 @@ static void daemon_begin_shutdown(void *context)
     daemon->role->end(daemon);
 }
 
+static void daemon_on_reload_due(uv_timer_t *handle)
+{
+    const struct daemon_life *life = handle->data;
+    struct errmsg ignored;
+
+    (void)daemon_reload(life->daemon, &ignored); /* daemon_reload logs any error. */
+}
+
 static void daemon_on_signal(uv_signal_t *handle, int signal_number)
 {
     struct daemon_life *life = handle->data;
     struct daemon *daemon = life->daemon;
     const struct config *config = daemon->config;
     const bool interrupt = signal_number == SIGINT;
-    struct errmsg ignored;
 
     if (signal_number == SIGHUP) {
         log_write(LOG_INFO, "agent", "Caught: signal=hangup");
-        (void)daemon_reload(daemon, &ignored); /* daemon_reload logs any error. */
+        /* libuv delivers all queued signals in one go. They share a reload, because one for each
+         * would stall the event loop for as long as they arrive faster than a reload ends. */
+        (void)uv_timer_start(&life->reload, daemon_on_reload_due, 0, 0);
         return;
     }
     log_write(LOG_INFO, "agent", "Caught: signal=%s", interrupt ? "interrupt" : "terminated");
@@ -565,8 +575,10 @@ static int daemon_open_handles(struct daemon_life *life, struct errmsg *err)
     life->handles_open = true;
     (void)uv_timer_init(&life->loop, &life->close_guard); /* uv_timer_init cannot fail */
     (void)uv_timer_init(&life->loop, &life->watchdog);
+    (void)uv_timer_init(&life->loop, &life->reload);
     life->close_guard.data = life;
     life->watchdog.data = life;
+    life->reload.data = life;
     life->daemon->life = life;
     life->watchdog_ms = life->daemon->config->server ? DAEMON_WATCHDOG_MS : DAEMON_SLOW_MS;
     life->watchdog_due_ms = uv_hrtime() / NS_PER_MS + life->watchdog_ms;
@@ -612,6 +624,7 @@ static bool daemon_close_handles(struct daemon_life *life)
     uv_close((uv_handle_t *)&life->on_int, NULL);
     uv_close((uv_handle_t *)&life->on_hup, NULL);
     (void)signal(SIGHUP, SIG_IGN);
+    uv_close((uv_handle_t *)&life->reload, NULL);
     uv_close((uv_handle_t *)&life->watchdog, NULL);
     daemon_metrics_stop(life->daemon);
     handshake_queue_close(&life->daemon->handshakes);

@@ -9,6 +9,7 @@ import gzip
 import http.client
 import pathlib
 import random
+import re
 import signal
 import socket
 import ssl
@@ -194,6 +195,26 @@ def test_a_stopping_server_ends_late_writes_and_refuses_a_reload():
         set_disk(server, None)
         assert server.process.wait() == 1
         assert "Reloading configuration" not in server.log()
+
+
+def test_signals_that_arrive_during_a_reload_share_the_next_one():
+    services = [{"name": "s%d" % number} for number in range(500)]
+    with Site(1, {"services": services}) as site:
+        server = site.servers[0]
+
+        def events():
+            """Has an "s" for each signal, and an "r" for each reload."""
+            lines = re.findall("signal=hangup|Reloading configuration", server.log())
+            return "".join("r" if line.startswith("R") else "s" for line in lines)
+
+        def signals_have_shared():
+            for _ in range(10):
+                server.process.send_signal(signal.SIGHUP)
+                time.sleep(0.001)  # The kernel merges signals that it has not yet delivered.
+            return "ssr" in events()
+
+        wait_for("a shared reload", signals_have_shared)
+        wait_for("a reload after the last signal", lambda: events().endswith("r"))
 
 
 def test_a_server_that_exits_by_itself_serves_no_further_request():

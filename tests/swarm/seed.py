@@ -37,7 +37,7 @@ from . import evidence, oracles, settings, sites
 from .names import LISTING, SCRATCH, SCRATCH_NODE, SERVICES, TARGET_PORT
 from .outside import Outside, serve
 from .request import BROKEN, get
-from .state import Swarm
+from .state import Swarm, response_seconds
 
 CONVERGE_S = 90  # A removed server is banned for 60 s.
 IDLE_S = CONVERGE_S + 120  # A server reviews each change of a leader lock for two minutes.
@@ -106,7 +106,7 @@ async def storm(swarm, seconds, cores):
 
 def patience(swarm):
     """Returns the seconds within which any operation or shutdown must end."""
-    return max(map(swarm.stop_seconds, swarm.agents)) + 10
+    return max(response_seconds(), *map(swarm.stop_seconds, swarm.agents)) + 10
 
 
 def all_alive(swarm):

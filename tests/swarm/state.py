@@ -3,14 +3,16 @@ import asyncio
 import collections
 import contextlib
 import datetime
+import functools
 import json
 import os
+import pathlib
 import signal
 import ssl
 import time
 import traceback
 
-from harness import acl
+from harness import BINARY, acl
 
 from . import evidence, scenarios, sites  # noqa: F401 (The scenarios add themselves to CLIENTS.)
 from .api import REQUESTS
@@ -21,10 +23,18 @@ from .names import IDS, PATRONI_USER_AGENT, SCOPES, TOKENS, UUIDS
 from .request import BROKEN, connection, plain_body, read_response
 
 HANG_S = 50  # Every timeout that a request can meet is shorter.
+# An agent repeats a read whenever it moves to another server, so no timeout limits the total. Under
+# TSan, the servers can need over a minute for the restores and listings that a storm has left.
+TSAN_RESPONSE_S = 150
 SURPLUS_STOP_S = 90  # The manual allows a surplus server this time to stop.
 SLOW_SHUTDOWN_S = 3  # The agent itself gives up a little later, and its stacks would be lost.
 READ_HEADERS = {"accept-encoding": "gzip;q=0.5", "cache-control": "max-age=1, stale-if-error=9"}
 READ_HEADERS["accept"] = "application/openmetrics-text"
+
+
+@functools.cache
+def response_seconds() -> int:
+    return TSAN_RESPONSE_S if b"__tsan_init" in pathlib.Path(BINARY).read_bytes() else HANG_S
 
 
 def name_of(item):
@@ -189,8 +199,9 @@ class Swarm:
     async def must_end(self, agent, request):
         """The limit begins when the storm has ended. Until then, a slow machine can keep a large
         request behind hundreds of others."""
+        deadline = max(time.monotonic(), self.storm_end) + response_seconds()
         try:
-            async with asyncio.timeout_at(max(time.monotonic(), self.storm_end) + HANG_S):
+            async with asyncio.timeout_at(deadline):
                 yield
         except TimeoutError:
             route = "/".join(request.path.split("/")[:2])

@@ -20,6 +20,8 @@
 /* The blocks are like the changed pages of a large transaction. A few stay in use between them. */
 enum { BLOCK_BYTES = 4096, BLOCK_COUNT = 16 * 1024 };
 
+static uintptr_t first_break;
+
 static bool is_resident(uintptr_t address)
 {
     const uintptr_t page = (uintptr_t)sysconf(_SC_PAGESIZE);
@@ -81,13 +83,15 @@ static void check_trim(size_t kept_every)
     }
     /* A sanitizer replaces the allocator, and leaves glibc's heap empty. */
     const bool is_glibc_heap = mallinfo2().fordblks > BLOCK_COUNT / 2 * BLOCK_BYTES;
+    /* Under qemu-user, brk fails. The worker then cannot see that it has enlarged the heap. */
+    const bool is_brk_heap = (uintptr_t)sbrk(0) - first_break > BLOCK_COUNT / 2 * BLOCK_BYTES;
     const size_t peak_before = peak_bytes();
 
     process_trim(&loop);
     process_trim(&loop); /* The job is running already. */
     assert_int_equal(uv_loop_alive(&loop), is_glibc_heap);
     assert_int_equal(uv_run(&loop, UV_RUN_DEFAULT), 0);
-    assert_true(!is_glibc_heap || peak_bytes() - peak_before < BLOCK_COUNT / 8 * BLOCK_BYTES);
+    assert_true(!is_brk_heap || peak_bytes() - peak_before < BLOCK_COUNT / 8 * BLOCK_BYTES);
     for (size_t i = 0; i < BLOCK_COUNT; i++) {
         resident += is_resident(blocks[i]);
         if (i % kept_every == 0) {
@@ -118,5 +122,6 @@ int main(int argc, char **argv)
         cmocka_unit_test(the_worker_does_not_enlarge_a_heap_of_small_free_blocks),
     };
 
+    first_break = (uintptr_t)sbrk(0);
     return RUN_TESTS(argc, argv, tests, NULL, NULL);
 }

@@ -80,7 +80,7 @@ string(CONCAT SLOW_UNDER_ASAN "^test_(dns_(cache|classes|mirror|primary|resolver
 foreach(path IN LISTS UNIT_TESTS)
   get_filename_component(name ${path} NAME_WE)
   set(options "")
-  if(name MATCHES "^test_(server_(agent|http_gzip)|state_(cost|interrupts))$")
+  if(name MATCHES "^test_(server_(agent|http_gzip)|state_(cost|interrupts|releases))$")
     set(options COST 90)
   elseif(name MATCHES "^test_server_(membership|recovery|consensus|http_chunks|resolve)$")
     set(options COST 60)

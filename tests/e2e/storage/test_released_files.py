@@ -18,10 +18,16 @@ FIXTURES = pathlib.Path(ROOT, "tests", "stability", "fixtures")
 ADVICE = "%s differs from the release. Keep the old format; see docs/internals/feature-level.md"
 INDEXES = ("CreateIndex", "ModifyIndex", "RaftIndex")
 
+
+def case_of(archive):
+    """Leaves older releases to the system tests, so that the default tests stay short."""
+    version = archive.parent.name
+    marks = [] if version in [release.version for release in RELEASES] else [pytest.mark.system]
+    return pytest.param(archive, marks=marks, id=version + "-" + archive.name.partition(".")[0])
+
+
 each_archive = pytest.mark.parametrize(
-    "archive",
-    sorted(FIXTURES.glob("[0-9]*/site-*.tar.gz")),
-    ids=lambda path: "%s-%s" % (path.parent.name, path.name.partition(".")[0]),
+    "archive", [case_of(archive) for archive in sorted(FIXTURES.glob("[0-9]*/site-*.tar.gz"))]
 )
 
 

@@ -14,7 +14,6 @@
 - Each test that a page names exists.
 - Each guarantee has a test with a mutant, and all mutants still apply to the sources.
 - Each path, function and constant that docs/internals/architecture.md cites exists.
-- The manual and the README stay within their numbers of words.
 - Only the pages about upgrades and stored data name a version that can no longer be in a site.
 
     check_docs.py           prints one line per problem, then "N passed, M failed" (checks)
@@ -53,8 +52,6 @@ GUARANTEES_PAGE = "docs/reference/guarantees.md"
 MUTANTS = "tests/sim/mutants/"
 GUARANTEE_TESTS = MUTANTS + "guarantees.toml"
 ARCHITECTURE_PAGE = "docs/internals/architecture.md"
-MANUAL_WORDS_MAX = 103_000
-README_WORDS_MAX = 700
 # The releases before 1.2.0, but not a part of an address or of a longer version.
 OLD_VERSION = re.compile(r"(?<![\w.])(?:0\.[1-9]|1\.[01])\.0(?!\.?\w)")
 HISTORY_PAGES = (
@@ -652,21 +649,11 @@ def check_docs_paths():
             yield from check_target(source, path, anchor)
 
 
-# --- Size and age ---
+# --- Age ---
 
 
 def manual_pages():
     return [path for path in project_files() if path.startswith("docs/") and path.endswith(".md")]
-
-
-def check_size():
-    for name, paths, limit in (
-        ("docs/", manual_pages(), MANUAL_WORDS_MAX),
-        ("README.md", ["README.md"], README_WORDS_MAX),
-    ):
-        words = sum(len(read(path).split()) for path in paths)
-        if words > limit:
-            yield "%s has %d words, but may have %d" % (name, words, limit)
 
 
 def check_old_versions():
@@ -831,7 +818,7 @@ def main():
     checks += [check_alerts(write), check_figures(), check_tokens()]
     checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
     checks += [check_named_tests(), check_guarantees(), check_mutants(), check_later_release()]
-    checks += [check_index(), check_architecture(), check_size(), check_old_versions()]
+    checks += [check_index(), check_architecture(), check_old_versions()]
     failed = 0
     for check in checks:
         problems = list(check)

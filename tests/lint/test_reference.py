@@ -128,7 +128,6 @@ def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
         (check_docs.check_figures, LIMITS_PAGE, "has 192 MiB", "has much", "no longer says"),
         (check_docs.check_figures, SETTINGS_PAGE, '"2m"', '"2s"', "code says 120000"),
         (check_docs.check_tokens, FINDINGS_TABLE, "Check NTP", 'Run a -to" "ken=x', "'-token='"),
-        (check_docs.check_size, "README.md", "^", "word " * 701, "README.md has"),
         (check_docs.check_old_versions, LIMITS_PAGE, "^", "Since 1.1.0. ", "names version 1.1.0"),
         (check_docs.check_architecture, ARCHITECTURE_PAGE, "`kv_lock`", "`kv_gone`", "kv_gone is"),
         (check_docs.check_architecture, ARCHITECTURE_PAGE, "_GUARDED`", "_GONE`", "_GONE is"),

@@ -1,6 +1,6 @@
 # Builds the proconsul program, its module libraries and, optionally, the tests.
 cmake_minimum_required(VERSION 3.20...3.25)
-project(proconsul VERSION 1.3.0 LANGUAGES C)
+project(proconsul VERSION 1.4.0 LANGUAGES C)
 
 set(CMAKE_C_STANDARD 17)
 if(CMAKE_VERSION VERSION_LESS 3.21) # It does not know C17, which only corrects the text of C11.

@@ -16,11 +16,12 @@ enum feature_level {
     FEATURE_LEVEL_0_9 = 8,
     FEATURE_LEVEL_1_0 = 9,
     FEATURE_LEVEL_1_3 = 10,
+    FEATURE_LEVEL_1_4 = 11,
     /* The lowest level whose entries this version can apply. The last release can send a server
      * such entries, although the cluster has long had a higher level. */
     FEATURE_LEVEL_REPLAY_MIN = FEATURE_LEVEL_0_6,
     FEATURE_LEVEL_MIN = FEATURE_LEVEL_0_9, /* The lowest level at which a cluster can run. */
-    FEATURE_LEVEL_MAX = FEATURE_LEVEL_1_3, /* The highest level that this version supports. */
+    FEATURE_LEVEL_MAX = FEATURE_LEVEL_1_4, /* The highest level that this version supports. */
 };
 
 /* Returns the higher of two levels. */

@@ -145,7 +145,7 @@ static void fuzz_predict(struct slice input)
     (void)patroni_check_is_blocked(input, input, false);
     (void)patroni_check_is_late(input, 1, &(struct patroni_replay_goal){0});
     (void)patroni_api_report(true, input, SLICE_LITERAL("pg/leader"), SLICE_LITERAL("a"),
-                             &(struct patroni_report){0});
+                             &(struct patroni_leadership){0});
     assert(patroni_json_milliseconds(input) >= 0);
     patroni_history_add_status(&history, &entry, 1);
     patroni_history_add_member(&history, SLICE_LITERAL("b"), &entry, 1);

@@ -40,7 +40,7 @@ struct doubt_endpoint {
     struct doubt_target target; /* Its slices point into `text`. */
     char ip[INET6_ADDRSTRLEN];  /* the address to ask, or empty if there is none */
     /* The last response of any Patroni, and when it was requested and received (uv_now). */
-    struct patroni_report report;
+    struct patroni_leadership report;
     uint64_t requested_ms, received_ms;
     uint64_t isolation_ms; /* patroni_isolation_ms of that response */
     struct errmsg failure; /* why the last attempt had no valid response, or empty */

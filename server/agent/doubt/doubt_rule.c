@@ -59,7 +59,7 @@ static bool instance_is_eligible(const struct doubt_cluster *cluster,
 static bool instance_claims(const struct doubt_cluster *cluster,
                             const struct doubt_instance *instance, enum patroni_role role)
 {
-    const struct patroni_report *report = &instance->report;
+    const struct patroni_leadership *report = &instance->report;
 
     return instance_is_eligible(cluster, instance) && report->role == role && report->running &&
            report->timeline == cluster->timeline;
@@ -144,7 +144,7 @@ static bool instance_is_superseded(const struct doubt_cluster *cluster,
                                    const struct doubt_instance *instance,
                                    const struct doubt_instance *leader)
 {
-    const struct patroni_report *report = &instance->report;
+    const struct patroni_leadership *report = &instance->report;
 
     if (report->has_lock && (instance_claims(cluster, instance, PATRONI_ROLE_PRIMARY) ||
                              instance_claims(cluster, instance, PATRONI_ROLE_STANDBY_LEADER))) {
@@ -167,7 +167,7 @@ static bool instance_is_superseded(const struct doubt_cluster *cluster,
 /* Silence does not take back what a member has said about itself. */
 static void instance_see_response(struct doubt_instance *instance)
 {
-    const struct patroni_report *report = &instance->report;
+    const struct patroni_leadership *report = &instance->report;
 
     if (!instance->responded) {
         return;
@@ -187,7 +187,7 @@ static void instance_yield(const struct doubt_cluster *cluster, struct doubt_ins
         if (other->member != instance->member && !other->silent && other->report.has_lock &&
             instance_claims(cluster, other, instance->report.role)) {
             instance->responded = false;
-            instance->report = (struct patroni_report){0};
+            instance->report = (struct patroni_leadership){0};
             return;
         }
     }

@@ -39,14 +39,14 @@ struct doubt_memory {
 
 /* An instance that is tied to the cluster. */
 struct doubt_instance {
-    unsigned facts;               /* enum tie_fact bits */
-    size_t member;                /* The copies of one member's instance have the same number. */
-    uint64_t key_timeline;        /* tie_facts.timeline */
-    bool listed;                  /* Without a correction, DNS names it as a leader. */
-    bool responded;               /* A response counts. */
-    bool silent;                  /* It has been asked in vain for DOUBT_SILENCE_MS. */
-    struct patroni_report report; /* that response, or zero */
-    bool demotion_is_due;         /* patroni_demotion_is_due for that response */
+    unsigned facts;        /* enum tie_fact bits */
+    size_t member;         /* The copies of one member's instance have the same number. */
+    uint64_t key_timeline; /* tie_facts.timeline */
+    bool listed;           /* Without a correction, DNS names it as a leader. */
+    bool responded;        /* A response counts. */
+    bool silent;           /* It has been asked in vain for DOUBT_SILENCE_MS. */
+    struct patroni_leadership report; /* that response, or zero */
+    bool demotion_is_due;             /* patroni_demotion_is_due for that response */
     struct doubt_memory memory;
 };
 

@@ -98,12 +98,7 @@ void patroni_service_name(struct buffer *out, struct slice scope)
  * long or unusual tags cannot hide them. */
 static struct slice member_text(struct slice json, const char *name)
 {
-    const struct slice value = patroni_json_get_first(json, name);
-
-    if (!slice_starts_with(value, SLICE_LITERAL("\""))) {
-        return SLICE_EMPTY;
-    }
-    return slice_from(value.data + 1, value.size - 2);
+    return patroni_json_escaped(patroni_json_get_first(json, name));
 }
 
 /* Returns the HOST or HOST:PORT of a URL, or an empty slice. */
@@ -216,6 +211,11 @@ uint64_t patroni_version_parse(struct slice version)
     return PATRONI_VERSION(parts[0], parts[1], parts[2]);
 }
 
+bool patroni_predates(uint64_t version, uint64_t release)
+{
+    return version != 0 && version < release;
+}
+
 uint64_t patroni_member_version(struct slice value)
 {
     return patroni_version_parse(patroni_json_find(value, "version"));
@@ -231,34 +231,23 @@ bool patroni_is_paused(struct slice value)
     return patroni_json_is(patroni_json_get(value, "pause"), PATRONI_JSON_YES);
 }
 
-/* Returns true for the valid JSON values that are false in Python, but that patroni_json_truthy can
- * miss: null, and any spelling of zero, of an empty array and of an empty object. */
-static bool is_also_false(struct slice value)
-{
-    const bool nested = value.data[0] == '[' || value.data[0] == '{';
-    const char *skipped = nested ? " \t\r\n" : "-0.";
-    size_t at = nested ? 1 : 0;
-
-    while (at < value.size && strchr(skipped, value.data[at]) != NULL) {
-        at++;
-    }
-    return at == value.size || strchr("eE]}", value.data[at]) != NULL ||
-           slice_equal(value, SLICE_LITERAL("null"));
-}
-
-bool patroni_is_standby_cluster_at(struct slice config, enum feature_level level)
+bool patroni_standby_has_source(struct slice section, enum feature_level level)
 {
     static const char *const sources[] = {"host", "port", "restore_command"};
-    const struct slice section = patroni_json_get_last(config, "standby_cluster");
 
     for (size_t i = 0; i < ARRAY_COUNT(sources); i++) {
         const struct slice value = patroni_json_get_last(section, sources[i]);
 
-        if (patroni_json_truthy(value) && (level < FEATURE_LEVEL_1_3 || !is_also_false(value))) {
+        if (level < FEATURE_LEVEL_1_3 ? patroni_json_truthy(value) : patroni_json_is_true(value)) {
             return true;
         }
     }
     return false;
+}
+
+bool patroni_is_standby_cluster_at(struct slice config, enum feature_level level)
+{
+    return patroni_standby_has_source(patroni_json_get_last(config, "standby_cluster"), level);
 }
 
 bool patroni_is_standby_cluster(struct slice config)

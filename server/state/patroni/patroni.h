@@ -22,6 +22,13 @@
 /* The settings that docs/how-to/patroni-settings.md recommends. */
 enum { PATRONI_RECOMMENDED_LOOP_WAIT_S = 3, PATRONI_RECOMMENDED_WAL_SENDER_TIMEOUT_S = 5 };
 
+enum tristate { TRISTATE_NO, TRISTATE_YES, TRISTATE_UNCLEAR };
+
+/* Decodes the contents of a JSON string, such as a field whose name ends with "escaped". Patroni
+ * escapes quotes, and all characters that are not ASCII. Only then does the result borrow from
+ * `storage`. It is empty if a sequence is invalid, or if memory runs out. */
+struct slice patroni_unescape(struct slice escaped, struct buffer *storage);
+
 /* Returns true if `key` ends with "/leader", like a Patroni leader key. It then sets `*prefix` to
  * the part before that. */
 bool patroni_leader_key(struct slice key, struct slice *prefix);
@@ -67,6 +74,8 @@ bool patroni_member_is_standby_leader(struct slice value);
 /* Returns the PATRONI_VERSION in the JSON string `version`. A missing or invalid part and all after
  * it count as 0, and no part counts as more than 999. The state machine uses the result. */
 uint64_t patroni_version_parse(struct slice version);
+/* Returns true if `version` is known, and is before `release`. */
+bool patroni_predates(uint64_t version, uint64_t release);
 /* Returns the PATRONI_VERSION in `value`, the JSON in a member key, or 0 if it has none. */
 uint64_t patroni_member_version(struct slice value);
 /* Returns the HOST or HOST:PORT of the conn_url in `value`, or an empty slice. */
@@ -79,12 +88,20 @@ bool patroni_is_paused(struct slice value);
 bool patroni_is_standby_cluster(struct slice config);
 /* The same for the state machine. Below FEATURE_LEVEL_1_3, null counts as a value. */
 bool patroni_is_standby_cluster_at(struct slice config, enum feature_level level);
+/* The same for the JSON of the section standby_cluster. */
+bool patroni_standby_has_source(struct slice section, enum feature_level level);
 /* Appends `config`, the JSON in a "config" key, with "pause" turned on. Sets out->failed if memory
  * runs out. */
 void patroni_config_pause(struct buffer *out, struct slice config);
 
-enum patroni_sync_mode { PATRONI_SYNC_OFF, PATRONI_SYNC_ON, PATRONI_SYNC_QUORUM };
-/* Returns the synchronous_mode in `config`, the JSON in a cluster's "config" key. */
+enum patroni_sync_mode {
+    PATRONI_SYNC_OFF,
+    PATRONI_SYNC_ON,
+    PATRONI_SYNC_QUORUM,
+    PATRONI_SYNC_UNCLEAR
+};
+/* Returns the synchronous_mode in `config`, the JSON in a cluster's "config" key. It takes an
+ * unclear value for off. */
 enum patroni_sync_mode patroni_sync_mode(struct slice config);
 
 #endif

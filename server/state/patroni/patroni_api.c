@@ -111,7 +111,7 @@ enum patroni_match patroni_identity_compare(const struct patroni_identity *sende
 }
 
 enum patroni_match patroni_api_report(bool passed, struct slice body, struct slice leader_key,
-                                      struct slice member, struct patroni_report *out)
+                                      struct slice member, struct patroni_leadership *out)
 {
     const struct patroni_identity sender = patroni_api_identity(body);
     struct slice prefix;
@@ -122,13 +122,13 @@ enum patroni_match patroni_api_report(bool passed, struct slice body, struct sli
     const enum patroni_match match = patroni_identity_compare(&sender, prefix, member);
 
     if (match == PATRONI_MATCH_DIFFERENT) {
-        *out = (struct patroni_report){
+        *out = (struct patroni_leadership){
             .other_member = true, .other_scope = !patroni_prefix_has_scope(prefix, sender.scope)};
     }
     if (match != PATRONI_MATCH_SAME) {
         return match;
     }
-    *out = (struct patroni_report){
+    *out = (struct patroni_leadership){
         .role = role_of(patroni_json_get(body, "role")),
         .has_lock = passed,
         .running = patroni_json_is(patroni_json_get(body, "state"), "running"),

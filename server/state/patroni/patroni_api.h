@@ -9,6 +9,7 @@
 #include <stdint.h>
 
 #include "kv/util/slice.h"
+#include "server/state/patroni/patroni_report.h"
 
 /* Returns true if PostgreSQL has left recovery. Only then does the body have xlog.location. */
 bool patroni_api_is_promoted(struct slice body);
@@ -53,16 +54,10 @@ enum patroni_match {
 enum patroni_match patroni_identity_compare(const struct patroni_identity *sender,
                                             struct slice prefix, struct slice member);
 
-enum patroni_role {
-    PATRONI_ROLE_UNKNOWN, /* any other, such as "promoted" or "uninitialized" */
-    PATRONI_ROLE_REPLICA, /* "replica" or "demoted" */
-    PATRONI_ROLE_PRIMARY, /* "primary", or "master" before Patroni 4 */
-    PATRONI_ROLE_STANDBY_LEADER,
-};
 /* What a member says about itself in its response to GET /leader. */
-struct patroni_report {
-    enum patroni_role role;
-    bool has_lock; /* The status is 200, so Patroni takes itself for the holder. */
+struct patroni_leadership {
+    enum patroni_role role; /* A demoted member counts as a replica. */
+    bool has_lock;          /* The status is 200, so Patroni takes itself for the holder. */
     bool running, paused;
     uint64_t timeline; /* 0 if it is not reported */
     /* Another member has responded instead, and the fields above are zero. */
@@ -73,7 +68,7 @@ struct patroni_report {
  * whether its status was a success. Returns how the sender compares with the member. Leaves `out`
  * unchanged if that is PATRONI_MATCH_UNKNOWN. */
 enum patroni_match patroni_api_report(bool passed, struct slice body, struct slice leader_key,
-                                      struct slice member, struct patroni_report *out);
+                                      struct slice member, struct patroni_leadership *out);
 
 /* A row of pg_stat_replication for a standby that is streaming. */
 struct patroni_sender {
@@ -87,10 +82,6 @@ struct slice patroni_api_senders(struct slice body, uint64_t *position);
 /* Takes the next standby that is streaming from `*rows`. Returns false if there is none. */
 bool patroni_api_next_sender(struct slice *rows, struct patroni_sender *sender);
 
-/* A replica's WAL positions. They are 0 if they are unknown. */
-struct patroni_replay {
-    uint64_t received, replayed;
-};
 /* Reads the positions in the body of a replica. */
 struct patroni_replay patroni_api_replay(struct slice body);
 /* Returns the bytes that have been received, but not replayed. */

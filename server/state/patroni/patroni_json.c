@@ -110,7 +110,8 @@ static bool take_name(struct slice *rest, struct slice *name)
     return take_token(rest, ':');
 }
 
-static bool take_value(struct slice *rest)
+/* `enclosing` is the number of open brackets that count towards the limit of the depth. */
+static bool take_value(struct slice *rest, size_t enclosing)
 {
     char closers[PATRONI_JSON_DEPTH_MAX];
     size_t depth = 0;
@@ -123,7 +124,7 @@ static bool take_value(struct slice *rest)
         const bool object = take_token(rest, '{');
 
         if (object || take(rest, '[')) {
-            if (depth == PATRONI_JSON_DEPTH_MAX) {
+            if (enclosing + depth == PATRONI_JSON_DEPTH_MAX) {
                 return false;
             }
             closers[depth++] = object ? '}' : ']';
@@ -146,7 +147,7 @@ static bool take_value(struct slice *rest)
 bool patroni_json_is_object(struct slice text)
 {
     skip_space(&text);
-    const bool valid = slice_starts_with(text, SLICE_LITERAL("{")) && take_value(&text);
+    const bool valid = slice_starts_with(text, SLICE_LITERAL("{")) && take_value(&text, 0);
 
     skip_space(&text);
     return valid && text.size == 0;
@@ -172,7 +173,7 @@ static struct slice member_get(struct slice rest, struct slice wanted,
         const struct slice from = rest;
         const bool matches = equal(name, wanted);
 
-        if (!take_value(&rest) || (matches && found.size > 0)) {
+        if (!take_value(&rest, 0) || (matches && found.size > 0)) {
             return PATRONI_JSON_UNCLEAR;
         }
         if (matches) {
@@ -213,7 +214,7 @@ struct slice patroni_json_find(struct slice object, const char *name)
         skip_space(&object);
         const struct slice from = object;
 
-        if (take_value(&object) && slice_equal(found, wanted) && from.data[0] != 'n') {
+        if (take_value(&object, 0) && slice_equal(found, wanted) && from.data[0] != 'n') {
             return slice_from(from.data, from.size - object.size);
         }
     }
@@ -293,22 +294,85 @@ bool patroni_json_equals(struct slice value, struct slice text)
            contents_equal(value, text);
 }
 
-struct slice patroni_json_get_last(struct slice object, const char *name)
+struct slice patroni_unescape(struct slice escaped, struct buffer *storage)
 {
-    struct slice member, found = SLICE_EMPTY;
-
-    if (!patroni_json_is_object(object)) {
-        return SLICE_EMPTY;
+    if (escaped.size == 0 || memchr(escaped.data, '\\', escaped.size) == NULL) {
+        return escaped;
     }
-    for (char c = '{'; take_token(&object, c) && take_name(&object, &member); c = ',') {
-        skip_space(&object);
-        const struct slice from = object;
+    buffer_clear(storage);
+    while (escaped.size > 0) {
+        char bytes[4];
+        const size_t size = take_decoded(&escaped, bytes);
 
-        if (take_value(&object) && contents_equal(member, slice_from_text(name))) {
-            found = slice_from(from.data, from.size - object.size);
+        if (size == 0) {
+            return SLICE_EMPTY;
+        }
+        buffer_append(storage, bytes, size);
+    }
+    return storage->failed ? SLICE_EMPTY : buffer_slice(storage);
+}
+
+/* Returns the position in `names` of the name whose contents are `member`, or else `count`. */
+static size_t name_find(struct slice member, const char *const *names, size_t count)
+{
+    const bool escaped = memchr(member.data, '\\', member.size) != NULL;
+
+    for (size_t i = 0; i < count; i++) {
+        /* The first byte rules out most names. That of an empty name is its closing quote. */
+        if (escaped
+                ? contents_equal(member, slice_from_text(names[i]))
+                : member.data[0] == names[i][0] && slice_equal(member, slice_from_text(names[i]))) {
+            return i;
         }
     }
-    return found;
+    return count;
+}
+
+bool patroni_json_read(struct slice object, const char *const *names, struct slice *values,
+                       size_t count)
+{
+    struct slice member;
+
+    for (size_t i = 0; i < count; i++) {
+        values[i] = SLICE_EMPTY;
+    }
+    if (object.size == 0) {
+        return true;
+    }
+    if (!take_token(&object, '{')) {
+        return false;
+    }
+    for (bool closed = take_token(&object, '}'); !closed;) {
+        if (!take_name(&object, &member)) {
+            return false;
+        }
+        skip_space(&object);
+        struct slice value = object;
+
+        if (!take_value(&object, 1)) {
+            return false;
+        }
+        value.size -= object.size;
+        /* Without what follows it, a number may be incomplete. */
+        closed = take_token(&object, '}');
+        if (!closed && !take(&object, ',')) {
+            return false;
+        }
+        const size_t position = name_find(member, names, count);
+
+        if (position < count) {
+            values[position] = value;
+        }
+    }
+    skip_space(&object);
+    return object.size == 0;
+}
+
+struct slice patroni_json_get_last(struct slice object, const char *name)
+{
+    struct slice found;
+
+    return patroni_json_read(object, &name, &found, 1) ? found : SLICE_EMPTY;
 }
 
 uint64_t patroni_json_number(struct slice value)
@@ -334,6 +398,23 @@ uint64_t patroni_json_number(struct slice value)
         number = 10 * number + digit;
     }
     return number;
+}
+
+bool patroni_json_whole(struct slice value, int64_t *out)
+{
+    const bool quoted = slice_starts_with(value, SLICE_LITERAL("\""));
+    struct slice rest = quoted ? patroni_json_text(value) : value;
+    const int64_t sign = take(&rest, '-') ? -1 : 1;
+    const uint64_t number = patroni_json_number(rest);
+
+    /* In a string, int() rejects a fraction, and parse_int takes a leading zero for octal. */
+    if ((number == 0 && !patroni_json_is(rest, "0 0.0")) ||
+        (quoted && rest.size > 1 &&
+         (rest.data[0] == '0' || memchr(rest.data, '.', rest.size) != NULL))) {
+        return false;
+    }
+    *out = sign * (int64_t)min_u64(number, INT64_MAX / 4);
+    return true;
 }
 
 int64_t patroni_json_integer(struct slice value, int64_t otherwise)
@@ -382,6 +463,39 @@ bool patroni_json_truthy(struct slice value)
     return value.size > 0 && !patroni_json_is(value, "false 0 0.0 [] {}");
 }
 
+/* Returns true for the valid JSON values that are false in Python, but that patroni_json_truthy can
+ * miss: null, and any spelling of zero, of an empty array and of an empty object. */
+static bool is_also_false(struct slice value)
+{
+    const bool nested = value.data[0] == '[' || value.data[0] == '{';
+    const char *skipped = nested ? " \t\r\n" : "-0.";
+    size_t at = nested ? 1 : 0;
+
+    while (at < value.size && strchr(skipped, value.data[at]) != NULL) {
+        at++;
+    }
+    return at == value.size || strchr("eE]}", value.data[at]) != NULL ||
+           slice_equal(value, SLICE_LITERAL("null"));
+}
+
+bool patroni_json_is_true(struct slice value)
+{
+    return patroni_json_truthy(value) && !is_also_false(value);
+}
+
+bool patroni_json_is_set(struct slice value)
+{
+    return value.size > 0 && !slice_equal(value, SLICE_LITERAL("null"));
+}
+
+enum tristate patroni_json_switch(struct slice value)
+{
+    if (!patroni_json_is_set(value) || patroni_json_is(value, PATRONI_JSON_NO)) {
+        return TRISTATE_NO;
+    }
+    return patroni_json_is(value, PATRONI_JSON_YES) ? TRISTATE_YES : TRISTATE_UNCLEAR;
+}
+
 bool patroni_json_next(struct slice *rest, struct slice *element)
 {
     if (!take_token(rest, '[') && !take(rest, ',')) {
@@ -390,19 +504,24 @@ bool patroni_json_next(struct slice *rest, struct slice *element)
     skip_space(rest);
     const struct slice from = *rest;
 
-    if (!take_value(rest)) {
+    if (!take_value(rest, 0)) {
         return false;
     }
     *element = slice_from(from.data, from.size - rest->size);
     return true;
 }
 
+struct slice patroni_json_escaped(struct slice value)
+{
+    return take(&value, '"') && slice_take_suffix(&value, SLICE_LITERAL("\"")) ? value
+                                                                               : SLICE_EMPTY;
+}
+
 struct slice patroni_json_text(struct slice value)
 {
-    return take(&value, '"') && slice_take_suffix(&value, SLICE_LITERAL("\"")) &&
-                   memchr(value.data, '\\', value.size) == NULL
-               ? value
-               : SLICE_EMPTY;
+    const struct slice text = patroni_json_escaped(value);
+
+    return memchr(text.data, '\\', text.size) == NULL ? text : SLICE_EMPTY;
 }
 
 bool patroni_json_is(struct slice value, const char *words)

@@ -22,6 +22,7 @@
 #include <stdint.h>
 
 #include "kv/util/slice.h"
+#include "server/state/patroni/patroni.h"
 
 enum { PATRONI_JSON_DEPTH_MAX = 64 }; /* Text with deeper nesting is treated as invalid. */
 
@@ -49,19 +50,35 @@ struct slice patroni_json_find(struct slice object, const char *name);
 /* Returns the value of the last member of `object` whose decoded name is `name`, as jansson does.
  * Returns an empty slice if there is none, or if `object` is not a valid object. */
 struct slice patroni_json_get_last(struct slice object, const char *name);
+/* Sets each of the `count` values to that of the last member with its name, in one pass. A value
+ * can be null. Returns false unless `object` is missing or valid. The members before the first
+ * error are still read. */
+bool patroni_json_read(struct slice object, const char *const *names, struct slice *values,
+                       size_t count);
 /* Takes the next element of the array `*rest`, which a lookup has returned, and advances `*rest`.
  * Returns false at the end, or if the value is not an array. */
 bool patroni_json_next(struct slice *rest, struct slice *element);
 /* Returns the whole part of a decimal number, with or without quotes. Returns 0 if `value` is
  * anything else, has a sign or an exponent, or exceeds 64 bits. */
 uint64_t patroni_json_number(struct slice value);
+/* Sets `*out` to the whole part of a number, or of a string with a decimal integer. Returns false
+ * and leaves it alone for anything else. The result's magnitude is at most INT64_MAX / 4. */
+bool patroni_json_whole(struct slice value, int64_t *out);
 /* Like patroni_json_number, but accepts a minus sign, and returns `otherwise` on an error. */
 int64_t patroni_json_integer(struct slice value, int64_t otherwise);
 /* Returns the milliseconds in a PostgreSQL parameter such as 5000, "5s" or "0.5 min". Returns 0 for
  * a missing or invalid value. Use it only for diagnostics. */
 double patroni_json_milliseconds(struct slice value);
+/* Returns true unless `value` is missing or null. */
+bool patroni_json_is_set(struct slice value);
 /* Returns what Python's bool() makes of `value`. The string "false" is true. */
+bool patroni_json_is_true(struct slice value);
+/* The same for old feature levels. It takes null and unusual spellings of zero for true. */
 bool patroni_json_truthy(struct slice value);
+/* Returns what Patroni's parse_bool makes of `value`. A missing value and null are off. */
+enum tristate patroni_json_switch(struct slice value);
+/* Returns the contents of the string `value` with their escape sequences, or an empty slice. */
+struct slice patroni_json_escaped(struct slice value);
 /* Returns the contents of the string `value`, or an empty slice if `value` is not a string or has
  * an escape sequence. */
 struct slice patroni_json_text(struct slice value);

@@ -64,7 +64,7 @@ static bool scene_make(uint64_t number, struct scene *scene)
 
 static bool scene_claims(const struct scene *scene, size_t member, enum patroni_role role)
 {
-    const struct patroni_report *report = &scene->instances[member].report;
+    const struct patroni_leadership *report = &scene->instances[member].report;
 
     return report->role == role && report->running && report->timeline == scene->timeline;
 }
@@ -72,7 +72,7 @@ static bool scene_claims(const struct scene *scene, size_t member, enum patroni_
 /* The conditions of the manual, for two members. */
 static bool scene_chooses(const struct scene *scene, size_t member, enum patroni_role role)
 {
-    const struct patroni_report *report = &scene->instances[member].report;
+    const struct patroni_leadership *report = &scene->instances[member].report;
     const bool lock_allows =
         !scene->cluster.in_contact || scene->lock == LOCK_FREE || scene->lock == (enum lock)member;
 
@@ -82,7 +82,7 @@ static bool scene_chooses(const struct scene *scene, size_t member, enum patroni
 
 static bool scene_supersedes(const struct scene *scene, size_t member)
 {
-    const struct patroni_report *report = &scene->instances[member].report;
+    const struct patroni_leadership *report = &scene->instances[member].report;
 
     if (report->has_lock && (scene_claims(scene, member, PATRONI_ROLE_PRIMARY) ||
                              scene_claims(scene, member, PATRONI_ROLE_STANDBY_LEADER))) {
@@ -177,7 +177,7 @@ static void step_apply(struct step step, struct doubt_instance *instances)
 
     for (size_t i = 0; i < STORY_MEMBERS; i++) {
         struct doubt_instance *instance = &instances[i];
-        struct patroni_report *report = &instance->report;
+        struct patroni_leadership *report = &instance->report;
 
         *instance = (struct doubt_instance){.member = i, .memory = instance->memory};
         const char key = take_word(&step.keys, &instance->key_timeline);
@@ -438,7 +438,7 @@ static void a_response_must_be_that_of_the_member(void **state)
 
     (void)state;
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
-        struct patroni_report report = {0};
+        struct patroni_leadership report = {0};
 
         (void)snprintf(body, sizeof(body), "{\"role\":\"master\",\"timeline\":7,\"patroni\":%s}",
                        cases[i].identity);
@@ -456,7 +456,7 @@ static void a_response_must_be_that_of_the_member(void **state)
 /* A failover of a standby cluster begins no timeline. */
 static void a_silent_leader_is_named_until_another_member_claims_the_lock(void **state)
 {
-    const struct patroni_report claim = {
+    const struct patroni_leadership claim = {
         .role = PATRONI_ROLE_STANDBY_LEADER, .has_lock = true, .running = true, .timeline = 1};
     struct doubt_instance instances[MEMBERS] = {{.member = A,
                                                  .facts = TIE_LIVE | TIE_LOCKED | TIE_HOLDER,

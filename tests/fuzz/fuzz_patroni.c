@@ -34,7 +34,7 @@ static void fuzz_strings(struct slice input)
 /* Uses the input as a configuration, a response, its date and its URL. */
 static void fuzz_timing(struct slice input)
 {
-    const struct patroni_timing timing = patroni_timing_of(input);
+    const struct patroni_timing timing = patroni_timing_of(input, 0);
     const struct slice date = SLICE_LITERAL("Tue, 05 Jan 2027 10:00:00 GMT");
 
     assert(timing.withdrawal_ms > timing.loop_wait_ms);

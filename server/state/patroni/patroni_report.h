@@ -7,6 +7,10 @@
 
 #include "server/state/patroni/patroni.h"
 
+/* A member key has its addresses, state, role and version within this many bytes, and the key
+ * "status" its position. A rule that needs nothing else can cut the text there. */
+enum { PATRONI_HEAD_BYTES = 4096 };
+
 enum patroni_role {
     PATRONI_ROLE_UNKNOWN, /* It is missing or unclear. */
     PATRONI_ROLE_REPLICA,

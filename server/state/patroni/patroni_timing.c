@@ -14,14 +14,10 @@
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "server/base/duration.h"
-#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_config.h"
 #include "server/state/patroni/patroni_read.h"
 
 enum {
-    SETTING_S_DEFAULT = 10, /* of both loop_wait and retry_timeout */
-    TTL_S_DEFAULT = 30,
-    TTL_S_MIN = 20,
-    SETTING_S_MAX = 24 * 60 * 60,
     RETRY_PAUSE_MS_MAX = 1800, /* a delay of 1 s, and a jitter of up to 0.8 s */
     SPREAD_MS = 700,           /* The withdrawal must reach all agents before the demotion. */
     CYCLE_SLACK_MS = 2500,     /* A healthy primary's renewal can be this late. */
@@ -30,41 +26,44 @@ enum {
     CONFIG_BYTES_MAX = 64 * 1024, /* A larger key is not read, because that happens often. */
 };
 
-static uint32_t setting_ms(struct slice config, const char *name)
+struct patroni_timing patroni_timing_of(struct slice text, uint64_t version)
 {
-    const uint64_t seconds = patroni_json_number(patroni_json_get(config, name));
-
-    return (uint32_t)((seconds == 0 ? SETTING_S_DEFAULT : min_u64(seconds, SETTING_S_MAX)) *
-                      MS_PER_S);
-}
-
-/* A request gets a third of retry_timeout, which Patroni lowers until it fits twice into ttl
- * (set_read_timeout in dcs/consul.py, and _validate_and_adjust_timeouts in config.py). */
-static uint32_t request_ms(struct slice config, uint32_t retry_ms)
-{
-    const uint64_t ttl_s = patroni_json_number(patroni_json_get(config, "ttl"));
-    const uint64_t retry_s_max = (max_u64(ttl_s == 0 ? TTL_S_DEFAULT : ttl_s, TTL_S_MIN) - 1) / 2;
-
-    return (uint32_t)(min_u64(retry_ms / MS_PER_S, retry_s_max) * MS_PER_S / 3);
-}
-
-struct patroni_timing patroni_timing_of(struct slice config)
-{
-    const uint32_t loop_wait_ms = setting_ms(config, "loop_wait");
-    const uint32_t retry_ms = setting_ms(config, "retry_timeout");
+    const struct patroni_config config = patroni_config_parse(text);
+    const struct patroni_timeouts timeouts = patroni_config_timeouts(&config, version);
+    const uint32_t span_ms = timeouts.loop_wait_ms + timeouts.retry_ms;
     /* A short retry_timeout must still leave time for a cycle that is merely late. */
-    const uint32_t early_ms = (uint32_t)min_u64(RETRY_PAUSE_MS_MAX + SPREAD_MS, retry_ms / 2);
-    const bool failsafe =
-        patroni_json_is(patroni_json_get(config, "failsafe_mode"), PATRONI_JSON_YES);
+    const uint32_t early_ms =
+        (uint32_t)min_u64(RETRY_PAUSE_MS_MAX + SPREAD_MS, timeouts.retry_ms / 2);
+    /* A request gets a third of retry_timeout (set_read_timeout in dcs/consul.py). The member that
+     * sends it may be too old to raise a short one. */
+    const uint64_t retry_s = min_u64(timeouts.retry_ms / MS_PER_S, (uint64_t)config.retry_s);
 
+    if (timeouts.unclear) {
+        return (struct patroni_timing){.loop_wait_ms = timeouts.loop_wait_ms,
+                                       .demotion_ms = UINT32_MAX,
+                                       .withdrawal_ms = span_ms - early_ms};
+    }
     /* A standby leader is in recovery already, so Patroni leaves it running. */
     return (struct patroni_timing){
-        .demotes = patroni_json_is_object(config) && !failsafe && !patroni_is_paused(config) &&
-                   !patroni_is_standby_cluster(config),
-        .loop_wait_ms = loop_wait_ms,
-        .demotion_ms = loop_wait_ms + retry_ms + (failsafe ? FAILSAFE_MS : 0),
-        .request_ms = request_ms(config, retry_ms),
-        .withdrawal_ms = loop_wait_ms + retry_ms - early_ms};
+        .demotes = text.size > 0 && config.failsafe == TRISTATE_NO &&
+                   config.paused == TRISTATE_NO && config.standby == TRISTATE_NO,
+        .loop_wait_ms = timeouts.loop_wait_ms,
+        .demotion_ms = span_ms + (config.failsafe != TRISTATE_NO ? FAILSAFE_MS : 0),
+        .request_ms = (uint32_t)(retry_s * MS_PER_S / 3),
+        .withdrawal_ms = span_ms - early_ms};
+}
+
+/* Returns the version of the holder's Patroni, or 0. */
+static uint64_t holder_version(struct store_txn *txn, struct slice prefix)
+{
+    struct kv_entry leader, member;
+
+    if (!patroni_find(txn, prefix, PATRONI_LEADER, SLICE_EMPTY, &leader) ||
+        !patroni_find(txn, prefix, PATRONI_MEMBERS, leader.value, &member)) {
+        return 0;
+    }
+    member.value.size = min_u64(member.value.size, PATRONI_HEAD_BYTES);
+    return patroni_report_parse(member.value).version;
 }
 
 struct patroni_timing patroni_timing_find(struct store_txn *txn, struct slice leader_key)
@@ -74,7 +73,9 @@ struct patroni_timing patroni_timing_find(struct store_txn *txn, struct slice le
     const bool found = patroni_leader_key(leader_key, &prefix) &&
                        patroni_find(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
                        config.value.size <= CONFIG_BYTES_MAX;
-    struct patroni_timing timing = patroni_timing_of(found ? config.value : SLICE_EMPTY);
+    struct patroni_timing timing =
+        found ? patroni_timing_of(config.value, holder_version(txn, prefix))
+              : patroni_timing_of(SLICE_EMPTY, 0);
 
     timing.config_index = found ? config.modify_index : 0;
     return timing;
@@ -94,12 +95,12 @@ uint64_t patroni_withdrawal_ms(const struct patroni_timing *timing, uint64_t gap
 
 uint64_t patroni_isolation_ms(struct slice body, struct slice date)
 {
-    const uint64_t seen_s = patroni_json_number(patroni_json_get(body, "dcs_last_seen"));
+    const struct patroni_report report = patroni_report_parse(body);
+    const uint64_t seen_s = report.dcs_last_seen_s;
     char text[DATE_BYTES_MAX];
     struct tm parts = {0};
 
-    if (seen_s == 0 || patroni_is_paused(body) ||
-        patroni_json_truthy(patroni_json_get(body, "failsafe_mode_is_active")) ||
+    if (seen_s == 0 || report.paused != TRISTATE_NO || report.failsafe_active ||
         !slice_copy_text(date, text, sizeof(text)) ||
         strptime(text, "%a, %d %b %Y %H:%M:%S GMT", &parts) == NULL) {
         return 0;

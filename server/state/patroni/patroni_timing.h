@@ -7,6 +7,8 @@
 
 #include "kv/store.h"
 
+/* If the timeouts are unclear (patroni_config.h), nothing is predicted: `demotes` is false,
+ * `demotion_ms` is UINT32_MAX, and `request_ms` is 0. An unclear mode only clears `demotes`. */
 struct patroni_timing {
     bool demotes; /* The cluster's primary demotes itself whenever it loses the servers. */
     uint32_t loop_wait_ms;
@@ -20,8 +22,9 @@ struct patroni_timing {
         config_index; /* The ModifyIndex of the "config" key. Only patroni_timing_find sets it. */
 };
 
-/* Returns the timing that follows from `config`, the JSON in a cluster's "config" key. */
-struct patroni_timing patroni_timing_of(struct slice config);
+/* Returns the timing that follows from `text`, the JSON in a cluster's "config" key, for a primary
+ * with this PATRONI_VERSION. */
+struct patroni_timing patroni_timing_of(struct slice text, uint64_t version);
 /* Like patroni_timing_of, for the cluster of `leader_key`. `demotes` is false if the "config"
  * key is missing or too large. */
 struct patroni_timing patroni_timing_find(struct store_txn *txn, struct slice leader_key);

@@ -498,11 +498,16 @@ static void a_withdrawal_precedes_the_earliest_demotion(void **state)
         {"{\"pause\":true}", 0, 0},
         {"{\"standby_cluster\":{\"host\":\"a\"}}", 0, 0},
         {"{", 0, 0},
+        {"{\"ttl\":20}", 0, 7500},
+        {"{\"ttl\":25}", 0, 12500},
+        {"{\"loop_wait\":0,\"retry_timeout\":0}", 0, 2500},
+        {"{\"ttl\":\"20s\",\"loop_wait\":1}", 0, 0},
+        {"{\"failsafe_mode\":\"enabled\"}", 0, 0},
     };
 
     (void)state;
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
-        const struct patroni_timing timing = patroni_timing_of(slice_from_text(rows[i].config));
+        const struct patroni_timing timing = patroni_timing_of(slice_from_text(rows[i].config), 0);
 
         assert_int_equal(timing.demotes ? patroni_withdrawal_ms(&timing, rows[i].gap_ms) : 0,
                          rows[i].withdrawal_ms);
@@ -519,13 +524,14 @@ static void a_request_gets_a_third_of_the_retry_timeout_that_fits(void **state)
         {"{\"retry_timeout\":3}", 1000},
         {"{\"ttl\":20}", 3000},
         {"{\"ttl\":1}", 3000},
+        {"{\"ttl\":\"20s\"}", 0},
         {"{\"retry_timeout\":60}", 4666},
         {"{\"ttl\":130,\"retry_timeout\":60}", 20000},
     };
 
     (void)state;
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
-        assert_int_equal(patroni_timing_of(slice_from_text(rows[i].config)).request_ms,
+        assert_int_equal(patroni_timing_of(slice_from_text(rows[i].config), 0).request_ms,
                          rows[i].request_ms);
     }
 }
@@ -545,7 +551,7 @@ static void only_a_missed_cycle_announces_a_demotion(void **state)
         {"{\"dcs_last_seen\":1,\"failsafe_mode_is_active\":true}", 0, false},
         {"{}", 60000, false},
     };
-    const struct patroni_timing timing = patroni_timing_of(SLICE_LITERAL("{}"));
+    const struct patroni_timing timing = patroni_timing_of(SLICE_LITERAL("{}"), 0);
     const struct slice date = SLICE_LITERAL("Thu, 01 Jan 1970 00:01:40 GMT");
 
     (void)state;

@@ -17,7 +17,8 @@
  * off while a majority of the servers is silent or unfit (upstream_backoff.c).
  *
  * If no server is available, a request waits for up to rpc_hold_timeout. A failed request is
- * retried on the next server if both of these conditions hold:
+ * retried on the next server if all of these conditions hold:
+ * - rpc_hold_timeout has not passed since a client's request arrived.
  * - No part of the response has arrived.
  * - The request is safe to repeat, or is known not to have been processed.
  * Otherwise the request fails with Consul's error text.

@@ -14,6 +14,9 @@ enum {
     /* Maximum number of retries of a request whose attempts keep failing within a second. */
     UPSTREAM_TRIES_MAX = 8,
     UPSTREAM_TRIES_MS = 1000, /* An attempt that lasts longer restarts the count of retries. */
+    /* A client's request is repeated for at least this long, even if rpc_hold_timeout is shorter,
+     * because it takes seconds to find that a connection is dead. */
+    UPSTREAM_REPEAT_MS_MIN = 7000,
     UPSTREAM_READ_BYTES = 64 * 1024,
     /* Maximum amount of unsent data of a request whose body is streamed. Beyond this amount, the
      * sender must wait. */
@@ -23,6 +26,8 @@ enum {
 /* All exchanges share this read buffer. That is safe because each read is processed before the next
  * one, on the same thread. */
 static char upstream_input[UPSTREAM_READ_BYTES];
+
+#define UPSTREAM_BROKEN "rpc error making call: EOF"
 
 static void exchange_start(struct upstream_exchange *exchange);
 
@@ -73,6 +78,16 @@ static void exchange_end(struct upstream_exchange *exchange, const char *problem
     exchange_free(exchange);
 }
 
+/* Starts the time within which a client's request may wait for a server, or be sent again. The
+ * agent's own requests have the timeout of upstream_call instead. */
+static void exchange_set_deadline(struct upstream_exchange *exchange)
+{
+    const struct upstream_options *options = &exchange->upstream->options;
+
+    exchange->deadline_ms =
+        uv_now(options->loop) + max_u64(options->hold_ms, UPSTREAM_REPEAT_MS_MIN);
+}
+
 /* Queues the exchange until a server is available. */
 static void exchange_wait(struct upstream_exchange *exchange)
 {
@@ -89,6 +104,9 @@ static void exchange_wait(struct upstream_exchange *exchange)
     exchange->give_up_ms =
         uv_now(upstream->options.loop) +
         (exchange->waits && hold_ms < UPSTREAM_HOLD_MS_MIN ? UPSTREAM_HOLD_MS_MIN : hold_ms);
+    if (!exchange->own) {
+        exchange->give_up_ms = min_u64(exchange->give_up_ms, exchange->deadline_ms);
+    }
     TAILQ_INSERT_TAIL(&upstream->waiting, exchange, entry);
     upstream_look(upstream, 0);
 }
@@ -155,7 +173,7 @@ static void exchange_failed(struct upstream_exchange *exchange, int error)
         duration_since_ms(exchange->try_ms, now_ms) > UPSTREAM_TRIES_MS ? 1 : exchange->tries + 1;
     if (exchange->state == EXCHANGE_RESPONDED || !repeats || exchange->open_ended ||
         exchange->tries > UPSTREAM_TRIES_MAX) {
-        exchange_end(exchange, "rpc error making call: EOF");
+        exchange_end(exchange, UPSTREAM_BROKEN);
         return;
     }
     /* Once the channel has closed, exchange_on_close retries the request. */
@@ -213,12 +231,32 @@ static void exchange_on_read(struct stream *stream, ssize_t count)
     }
 }
 
+/* Returns true if the request, whose attempt has just ended, must not be sent again. */
+static bool exchange_is_overdue(struct upstream_exchange *exchange)
+{
+    const struct upstream_options *options = &exchange->upstream->options;
+    const uint64_t now_ms = uv_now(options->loop);
+
+    /* A blocking query is meant to wait, so its time begins with the first of several attempts that
+     * break in a row. */
+    if (exchange->waits &&
+        (!exchange->resent || duration_since_ms(exchange->try_ms, now_ms) >
+                                  max_u64(options->hold_ms, UPSTREAM_TRIES_MS))) {
+        exchange_set_deadline(exchange);
+    }
+    return !exchange->own && exchange->state != EXCHANGE_DROPPED && now_ms >= exchange->deadline_ms;
+}
+
 static void exchange_on_close(struct stream *stream)
 {
     struct upstream_exchange *exchange = stream->context;
 
     if (exchange->closed) {
         exchange_free(exchange);
+        return;
+    }
+    if (exchange_is_overdue(exchange)) {
+        exchange_end(exchange, UPSTREAM_BROKEN);
         return;
     }
     if (exchange->waits) {
@@ -385,6 +423,7 @@ struct upstream_exchange *upstream_open(struct upstream *upstream,
     exchange->request = bytes;
     exchange->request_at = 1 + terms->client_bytes;
     exchange->write = (struct stream_write){.on_written = exchange_on_written, .context = exchange};
+    exchange_set_deadline(exchange);
     exchange_start(exchange);
     return exchange;
 }
@@ -424,7 +463,10 @@ void upstream_resume(struct upstream_exchange *exchange)
     exchange->paused = false;
     if (exchange->state != EXCHANGE_DROPPED) {
         (void)stream_read_start(&exchange->stream); /* Cannot fail for a channel. */
-    } else if (!exchange->stream.closing) {
+        return;
+    }
+    exchange_set_deadline(exchange); /* The wait for memory was not the servers' fault. */
+    if (!exchange->stream.closing) {
         exchange_start(exchange); /* Otherwise exchange_on_close does that. */
     }
 }

@@ -104,6 +104,7 @@ struct upstream_exchange {
     uint64_t begin_ms;     /* The time from which the ?wait of a blocking query is measured. */
     uint64_t try_ms;       /* Time of the last attempt. */
     uint64_t give_up_ms;   /* Deadline for finding a server. */
+    uint64_t deadline_ms;  /* No attempt for a client begins after this time. */
     struct buffer request; /* The request, kept for a retry until the response starts. */
     /* Offset of the HTTP request line in `request`. The buffer starts with the IP address of the
      * original client. */

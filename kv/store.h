@@ -91,6 +91,7 @@ enum store_table {
     STORE_QUERY,      /* query UUID -> prepared query (kv/catalog/query.h) */
     STORE_QUERY_NAME, /* a query's name or session -> query UUID */
     STORE_CLAIM, /* Patroni members that may be accepting writes (server/state/primary/claim.h). */
+    STORE_SEQUENCE, /* agent -> its writes that have ended (server/state/tables/sequence.h) */
     STORE_TABLE_COUNT,
     /* derived key -> number of records that have it (store_options.derive). Only the store writes
      * it. It is not part of the state, so no snapshot, checksum or logical size includes it. */
@@ -352,8 +353,8 @@ void store_table_clear(struct store_txn *txn, enum store_table table);
 /* What each record adds to the logical size, besides its key and value. */
 enum { STORE_RECORD_OVERHEAD_BYTES = 32 };
 /* Returns the logical size of the state in bytes, without scanning it. It is the sum of all records
- * outside STORE_META and STORE_JOURNAL, which has a limit of its own. Equal states have equal sizes
- * on every server. */
+ * outside STORE_META, and outside STORE_JOURNAL and STORE_SEQUENCE, which have limits of their own.
+ * Equal states have equal sizes on every server. */
 uint64_t store_size_get(struct store_txn *txn);
 /* Returns the part of that size that is in STORE_STAGED. */
 uint64_t store_staged_size_get(struct store_txn *txn);

@@ -447,7 +447,7 @@ static void store_delete_long(struct store_txn *txn, enum store_table table, str
  * must not change without a new feature level. */
 static int64_t store_record_size(enum store_table table, struct slice key, size_t value_bytes)
 {
-    if (table == STORE_META || table == STORE_JOURNAL) {
+    if (table == STORE_META || table == STORE_JOURNAL || table == STORE_SEQUENCE) {
         return 0;
     }
     return (int64_t)(key.size + value_bytes + STORE_RECORD_OVERHEAD_BYTES);
@@ -591,7 +591,7 @@ static bool store_table_is_bookkeeping(enum store_table table)
 {
     return table == STORE_META || table == STORE_INDEX || table == STORE_TOMBSTONE ||
            table == STORE_LOCK_DELAY || table == STORE_JOURNAL || table == STORE_PRIMARY ||
-           table == STORE_CLAIM;
+           table == STORE_CLAIM || table == STORE_SEQUENCE;
 }
 
 /* Returns an upper estimate of the space that a new record takes. */

@@ -51,6 +51,7 @@ static const struct {
     [STORE_QUERY] = {"PreparedQuery", false},
     [STORE_QUERY_NAME] = {"PreparedQuery", true},
     [STORE_CLAIM] = {"KVS", true},
+    [STORE_SEQUENCE] = {"Index", true},
 };
 
 /* --- totals by name --- */

@@ -162,17 +162,18 @@ void consensus_propose_for(struct consensus *consensus, uint64_t sender, struct 
                            const struct journal_entry *origin, consensus_propose_done done,
                            void *context)
 {
+    const struct slice inner = command_without_sequence(command);
     struct buffer journaled = {0}, events = {0};
     struct noted_write *write = NULL;
 
     if (origin != NULL && command.size > 0 && consensus->options.journal &&
-        (command_importance(command) != COMMAND_ROUTINE || origin->cause != JOURNAL_NO_CAUSE ||
-         !journal_mutes(consensus, origin) || journal_takes_locks(consensus, command))) {
+        (command_importance(inner) != COMMAND_ROUTINE || origin->cause != JOURNAL_NO_CAUSE ||
+         !journal_mutes(consensus, origin) || journal_takes_locks(consensus, inner))) {
         struct journal_entry entry = journal_signed(consensus, origin);
 
-        if (journal_precedes_switchover(consensus, command)) {
+        if (journal_precedes_switchover(consensus, inner)) {
             entry.cause = JOURNAL_NOT_DUE;
-        } else if (journal_find_events(consensus, command, &entry, &events)) {
+        } else if (journal_find_events(consensus, inner, &entry, &events)) {
             write = malloc(sizeof(*write));
         }
         command_encode_journaled(&journaled, &entry, command);

@@ -335,6 +335,7 @@ static int consensus_metrics_command(struct slice command)
     case COMMAND_MEMBER:
     case COMMAND_JOURNALED:
     case COMMAND_GUARDED:
+    case COMMAND_SEQUENCED:
         break;
     }
     return -1;

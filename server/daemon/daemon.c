@@ -92,6 +92,10 @@ static int daemon_prepare(struct daemon_life *life, struct errmsg *err)
                                           &daemon->node_id, &daemon->restarted, err);
 
     uuid_format(&daemon->node_id, daemon->node_id_text);
+    if (rc == 0) {
+        process_next_sequence(dir, &daemon->node_id, &daemon->sequence_source,
+                              &daemon->sequence_start);
+    }
     return rc;
 }
 
@@ -518,6 +522,9 @@ static void daemon_on_watchdog(uv_timer_t *handle)
     }
     metrics_time_ns(daemon->metrics, METRIC_LOOP_STALL, late_ms * NS_PER_MS);
     metrics_gauge(daemon->metrics, METRIC_LOOP_STALL_MAX, (double)life->stall_ms_max);
+    if (daemon->http != NULL) {
+        http_server_tick(daemon->http, life->watchdog_ms);
+    }
     if (!daemon->stopping || daemon->awaits_decision) {
         daemon->role->tick(daemon, now_ms + life->watchdog_ms - life->watchdog_due_ms);
     }
@@ -765,6 +772,9 @@ int daemon_run(const struct daemon_role *role, struct config *config)
     if (daemon_start(&life, &err) == 0) {
         life.watchdog_due_ms = uv_hrtime() / NS_PER_MS + life.watchdog_ms;
         life.drop_pages_ms = uv_hrtime() / NS_PER_MS + DAEMON_TRIM_MS;
+        if (daemon->http != NULL) {
+            http_server_tick(daemon->http, life.watchdog_ms);
+        }
         /* A server now replays its log, which would need a system call for most allocations. */
         process_tame_allocator(daemon->config->server);
         (void)uv_run(&life.loop, UV_RUN_DEFAULT);

@@ -130,6 +130,8 @@ struct daemon {
     bool restarted; /* An earlier process has used the data directory. */
     struct uuid node_id;
     char node_id_text[UUID_TEXT_BYTES + 1];
+    struct uuid sequence_source; /* These two are the results of process_next_sequence. */
+    uint64_t sequence_start;
     /* The limit on open files before this process raised it, or 0 if it is unknown. Child processes
      * get this original limit. */
     uint64_t open_files_before;

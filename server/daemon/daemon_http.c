@@ -128,6 +128,8 @@ int daemon_start_http(struct daemon *daemon, struct http_options *options, struc
     options->translates = config->translate_wan_addrs;
     options->spool_dir = daemon->v1.spool_dir;
     options->node_name = config->node_name;
+    options->sequence_source = daemon->sequence_source;
+    options->sequence_start = daemon->sequence_start;
     options->acl = &config->acl;
     options->writers = config->http_writers.count > 0 ? &config->http_writers : NULL;
     options->tls = config->https_port > 0 ? &daemon->https : NULL;

@@ -25,11 +25,13 @@
 #include <unistd.h>
 #include <uv.h>
 
+#include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "server/base/file.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
 #include "server/base/text.h"
+#include "server/base/wall.h"
 
 enum {
     /* Longest time that shutdown waits for the components to stop. After that the process exits
@@ -348,6 +350,44 @@ int process_choose_node_id(const char *data_dir, const char *configured, bool mu
         }
     }
     return 0;
+}
+
+/* --- the sequence of writes --- */
+
+/* The file has the node ID, the source and the start, in the binary form of buffer.h. */
+#define SEQUENCE_FILE "sequence"
+
+void process_next_sequence(const char *data_dir, const struct uuid *node_id, struct uuid *source,
+                           uint64_t *start)
+{
+    struct buffer content = {0};
+    char path[4096];
+
+    *source = random_uuid();
+    /* The clock advances the start if the disk is full or was reverted, and the file does so if the
+     * clock was set back. */
+    *start = wall_now_ms();
+    if (data_dir == NULL) {
+        return;
+    }
+    (void)snprintf(path, sizeof(path), "%s/" SEQUENCE_FILE, data_dir);
+    (void)file_read(path, sizeof(path), &content); /* A missing file reads as a malformed one. */
+    struct reader reader = reader_from(buffer_slice(&content));
+    const struct uuid owner = reader_uuid(&reader);
+    const struct uuid saved_source = reader_uuid(&reader);
+    const uint64_t saved_start = reader_u64(&reader);
+
+    if (!reader.failed && uuid_equal(&owner, node_id)) {
+        *source = saved_source;
+        *start = max_u64(*start, saved_start + 1);
+    }
+    buffer_clear(&content);
+    buffer_append(&content, node_id->bytes, UUID_BYTES);
+    buffer_append(&content, source->bytes, UUID_BYTES);
+    buffer_put_u64(&content, *start);
+    /* Only a new source is worth a sync, which delays the start on a slow disk. */
+    (void)file_replace(data_dir, SEQUENCE_FILE, buffer_slice(&content), reader.failed);
+    buffer_deinit(&content);
 }
 
 /* --- service manager and pid file --- */

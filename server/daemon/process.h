@@ -52,6 +52,11 @@ int process_lock_directory(const char *path, int *lock_fd, struct errmsg *err);
  * true, because Raft identifies servers by their node ID. */
 int process_choose_node_id(const char *data_dir, const char *configured, bool must_keep,
                            struct uuid *id, bool *has_run, struct errmsg *err);
+/* Gets the `source` and the `start` of this process's writes (state/tables/sequence.h), and saves
+ * them in data_dir, which may be NULL. The source is that of the last start under this node ID, or
+ * else a new one. It cannot fail, because the agent must also start on a broken disk. */
+void process_next_sequence(const char *data_dir, const struct uuid *node_id, struct uuid *source,
+                           uint64_t *start);
 
 /* Sends `state`, such as "READY=1", to the service manager using systemd's sd_notify protocol. Does
  * nothing if NOTIFY_SOCKET is not set. A failure to send is logged. */

@@ -52,7 +52,7 @@ static void queue_run_share(struct handshake_queue *queue, size_t port)
     }
     while (starts > 0 && (next = TAILQ_FIRST(&queue->starts[port])) != NULL) {
         handshake_cancel(next);
-        if (tcp_peer_has_closed(stream_descriptor(next->stream))) {
+        if (tcp_peer_has_closed(stream_descriptor(next->stream), 0)) {
             next->stream->handlers->on_secure(next->stream, UV_EOF);
         } else {
             next->run(next->stream);

@@ -8,6 +8,7 @@
 #include <fcntl.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <poll.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/un.h>
@@ -15,6 +16,7 @@
 
 #include "server/base/log.h"
 #include "server/net/mux_conn.h"
+#include "server/net/tcp.h"
 #include "server/net/tls.h"
 
 enum {
@@ -663,6 +665,23 @@ int stream_descriptor(const struct stream *stream)
     uv_os_fd_t fd;
 
     return stream_has_socket(stream) && uv_fileno(&stream->uv.handle, &fd) == 0 ? fd : -1;
+}
+
+bool stream_is_abandoned(const struct stream *stream, uint64_t quiet_ms)
+{
+    if (stream->open && stream->carrier != NULL) {
+        return stream->carrier->is_abandoned != NULL &&
+               stream->carrier->is_abandoned(stream, quiet_ms);
+    }
+    if (stream->open && stream->mux_conn != NULL) {
+        stream = mux_conn_socket(stream->mux_conn);
+    }
+    struct pollfd polled = {.fd = stream_descriptor(stream)};
+
+    if (stream_is_unix(stream)) {
+        return poll(&polled, 1, 0) == 1 && (polled.revents & POLLHUP) != 0;
+    }
+    return tcp_peer_has_closed(polled.fd, quiet_ms);
 }
 
 void stream_watch_peer(struct stream *stream, unsigned unacknowledged_ms, unsigned keepalive_s)

@@ -112,6 +112,7 @@ struct stream_carrier {
     void (*shutdown)(struct stream *stream);
     void (*close)(struct stream *stream);
     int (*peer)(const struct stream *stream, struct sockaddr_storage *out);
+    bool (*is_abandoned)(const struct stream *stream, uint64_t quiet_ms); /* May be NULL. */
 };
 
 struct stream {
@@ -254,6 +255,10 @@ bool stream_is_unix(const struct stream *stream);
 int stream_peer(const struct stream *stream, struct sockaddr_storage *out);
 /* Returns the socket's file descriptor, which the stream still owns, or -1 if it has no socket. */
 int stream_descriptor(const struct stream *stream);
+/* Returns true if the peer has closed the socket that carries the stream, even if some input is
+ * still unread. TCP cannot tell that from a half-close, so there it also requires that no data has
+ * arrived for `quiet_ms`. Returns false if the state is unknown. */
+bool stream_is_abandoned(const struct stream *stream, uint64_t quiet_ms);
 /* Makes TCP detect a peer that has vanished without closing. The connection fails if sent data
  * stays unacknowledged for `unacknowledged_ms` milliseconds. Keepalive probes are sent every
  * `keepalive_s` seconds while it is idle. Errors are ignored. */

@@ -29,14 +29,14 @@ struct tcp_progress tcp_progress(int fd)
     };
 }
 
-bool tcp_peer_has_closed(int fd)
+bool tcp_peer_has_closed(int fd, uint64_t quiet_ms)
 {
     enum { STATE_ESTABLISHED = 1 }; /* The header that names it conflicts with linux/tcp.h. */
     struct tcp_info info = {0};
     socklen_t size = sizeof(info);
 
     return getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &size) == 0 &&
-           info.tcpi_state != STATE_ESTABLISHED;
+           info.tcpi_state != STATE_ESTABLISHED && info.tcpi_last_data_recv >= quiet_ms;
 }
 
 void tcp_set_retransmission(int fd, unsigned timeout_ms, bool linear)

@@ -18,8 +18,9 @@ struct tcp_progress {
 struct tcp_progress tcp_progress(int fd);
 
 /* Returns true if the peer has closed or reset the connection, even if some of its data is still
- * unread. Returns false if the kernel does not report the state. */
-bool tcp_peer_has_closed(int fd);
+ * unread, and no data has arrived for `quiet_ms`. Returns false if the kernel does not report the
+ * state. */
+bool tcp_peer_has_closed(int fd, uint64_t quiet_ms);
 
 /* Sets how long data may stay unacknowledged before the connection fails. With `linear`, a
  * connection with little data in flight retransmits six times before it starts to back off. Errors

@@ -1,7 +1,8 @@
 /* Fuzzes the commands in log entries. The input is a sequence of commands, each prefixed with a u16
  * size. The commands are applied in one transaction, which is then aborted. A failure of
  * command_apply stops a server, so command_apply must fail exactly when command_valid rejects the
- * command. A refused or unknown command must change nothing. */
+ * command. A refused or unknown command must change nothing, apart from the record of its
+ * sequence. */
 
 #include <assert.h>
 #include <stdio.h>
@@ -9,7 +10,7 @@
 #include <string.h>
 
 #include "kv/catalog/catalog.h"
-#include "server/state/commands/command.h"
+#include "server/state/commands/command_internal.h"
 #include "tests/unit/support/founding.h"
 
 enum { FUZZ_STORE_BYTES = 64 << 20, FUZZ_COMMANDS_MAX = 32 };
@@ -78,7 +79,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
         assert(rc == (valid ? 0 : COMMAND_EUNKNOWN));
         if (!valid || result.status != COMMAND_DONE) {
-            assert(fuzz_checksum(&txn) == before);
+            struct command decoded;
+
+            assert(fuzz_checksum(&txn) == before ||
+                   (command_decode(command, &decoded) && decoded.sequenced));
             assert(result.error.text[0] != '\0');
         }
         free(copy);

@@ -199,6 +199,10 @@ struct http_options {
     bool translates; /* Clients get the WAN addresses of other datacenters (translate_wan_addrs). */
     const char *spool_dir; /* Directory for request bodies that are too large for memory. */
     const char *node_name; /* This agent's node name. */
+    /* The `source` and `start` of this agent's writes (state/tables/sequence.h). A zero source is
+     * replaced with a random one. */
+    struct uuid sequence_source;
+    uint64_t sequence_start;
     const struct acl_settings *acl; /* ACL settings. The tokens in them may change at any time. */
     /* Networks that may use methods other than GET, HEAD and OPTIONS. NULL allows all. */
     const struct cidr_list *writers;
@@ -300,6 +304,9 @@ void http_server_reload(struct http_server *http, const struct http_limits *limi
 /* Ends the open-ended responses (struct http_follow) whose tokens no longer permit them. Call it
  * about once a second. */
 void http_server_check_follows(struct http_server *http);
+/* Call this every `interval_ms`. A late call shows that the process was paused. The server then
+ * drops the writes whose connections have been closed meanwhile. */
+void http_server_tick(struct http_server *http, uint64_t interval_ms);
 /* Applies a change of http_options.acl: forgets the cached permissions, and ends the blocking
  * queries that were admitted with the old settings. */
 void http_server_acl_changed(struct http_server *http);
@@ -723,6 +730,12 @@ struct journal_entry http_journal_origin(const struct http_request *request);
  * that fails, this module responds itself and does not call `done`. */
 bool http_write_propose(struct http_request *request, struct slice command,
                         consensus_propose_done done);
+/* Returns the form of `command` that cannot be applied once the request has failed and a later
+ * write through its agent has succeeded. http_write_propose calls this itself. The result borrows
+ * from `command`, or from the empty buffer `out`, which the caller frees. If memory runs out, the
+ * result is empty, and the consensus module rejects it. */
+struct slice http_write_sequenced(const struct http_request *request, struct slice command,
+                                  struct buffer *out);
 /* Authorizes `command` and proposes a copy of it to Raft. On success, calls `done` on the event
  * loop, and `done` must respond. If `done` is NULL, the response is `true` or `false` according to
  * result->ok.

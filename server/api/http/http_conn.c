@@ -25,6 +25,8 @@ void http_request_finish(struct http_request *request)
 {
     struct http_conn *conn = request->conn;
 
+    http_sequence_end(request, conn->private.status);
+    conn->private.numbered.number = 0;
     http_shared_leave(request);
     http_room_leave(request);
     http_log_request(request);
@@ -109,6 +111,7 @@ static void conn_cancel_request(struct http_conn *conn)
         return;
     }
     request->cancelled = true;
+    http_sequence_end(request, 0);
     if (phase == HTTP_PHASE_READ || phase == HTTP_PHASE_PARKED || phase == HTTP_PHASE_QUEUED ||
         phase == HTTP_PHASE_STREAM) {
         http_read_cancel(request);
@@ -713,6 +716,18 @@ static bool conn_can_defer_input(const struct http_conn *conn)
            (conn->state == HTTP_CONN_BODY && conn->spool == NULL && conn->private.relay == NULL);
 }
 
+/* Returns true if it has put the new input into the peer's queue. */
+static bool conn_defer_input(struct http_conn *conn)
+{
+    if (!conn_can_defer_input(conn)) {
+        return false;
+    }
+    if (conn->agent == NULL && http_sequence_has_slow_write(conn->http)) {
+        return http_enqueue(conn, conn_take_deferred_input);
+    }
+    return http_defer(conn, conn_take_deferred_input);
+}
+
 static void conn_on_read(struct stream *stream, ssize_t count)
 {
     struct http_conn *conn = stream->context;
@@ -728,7 +743,7 @@ static void conn_on_read(struct stream *stream, ssize_t count)
             conn->unread_bytes += (size_t)count;
             conn->paused = true;
             stream_read_stop(stream);
-        } else if (conn_can_defer_input(conn) && http_defer(conn, conn_take_deferred_input)) {
+        } else if (conn_defer_input(conn)) {
             conn->unread_bytes = (size_t)count;
         } else {
             conn_take_input(conn, (size_t)count);

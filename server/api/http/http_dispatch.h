@@ -28,6 +28,8 @@ bool http_route_check_params(struct http_request *request);
 void http_conn_authenticated(struct http_conn *conn);
 /* Returns true if the endpoint does not exist for this request. `route` may be NULL. */
 bool http_route_is_hidden(const struct http_request *request, const struct http_route *route);
+/* Returns true if the request is safe to execute twice, as a read or a renewal is. */
+bool http_is_repeatable(const struct http_request *request);
 /* Returns the maximum body size that the request's endpoint accepts, in bytes. */
 uint64_t http_route_body_max(const struct http_request *request);
 /* If the endpoint writes request bodies to a file, creates the spool for that file before the body

@@ -357,6 +357,14 @@ static int carrier_peer(const struct stream *stream, struct sockaddr_storage *ou
                                 : stream_peer(h2_connection(h2_stream_session(exchange->h2)), out);
 }
 
+static bool carrier_is_abandoned(const struct stream *stream, uint64_t quiet_ms)
+{
+    const struct exchange *exchange = stream->uv.carried;
+
+    return exchange->h2 == NULL ||
+           stream_is_abandoned(h2_connection(h2_stream_session(exchange->h2)), quiet_ms);
+}
+
 static const struct stream_carrier exchange_carrier = {
     .read_start = carrier_read_start,
     .try_write = carrier_try_write,
@@ -366,6 +374,7 @@ static const struct stream_carrier exchange_carrier = {
     .shutdown = carrier_shutdown,
     .close = carrier_close,
     .peer = carrier_peer,
+    .is_abandoned = carrier_is_abandoned,
 };
 
 /* --- the request --- */

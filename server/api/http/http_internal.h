@@ -13,6 +13,7 @@
 #include "server/api/http/http_bounds.h"
 #include "server/api/http/http_gzip.h"
 #include "server/api/http/http_queue.h"
+#include "server/api/http/http_sequence.h"
 #include "server/api/http/http_shared_response.h"
 #include "server/gossip/core/keyring.h"
 #include "server/net/budget.h"
@@ -133,6 +134,7 @@ struct http_request_private {
      * Owned by the request. */
     struct http_relay *relay;
     uint64_t min_index;
+    struct http_numbered numbered;
 };
 
 enum http_conn_state {
@@ -344,6 +346,7 @@ struct http_server {
     size_t queued_count;              /* Number of connections in all queues. */
     struct http_conn *resuming;       /* The connection whose deferred work is running, or NULL. */
     struct http_sharing sharing;
+    struct http_sequencer sequencer;
     struct http_chunks_list streams;        /* Listings that are being read or sent. */
     struct http_chunks_list streams_queued; /* Listings that wait for a store snapshot. */
     size_t stream_snapshots, call_snapshots;

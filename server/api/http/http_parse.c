@@ -458,6 +458,7 @@ static void conn_end_input(struct http_conn *conn)
         http_conn_close(conn);
         break;
     case HTTP_CONN_BUSY:
+        http_sequence_end_input(&conn->request);
         if (http_conn_sleeps(conn)) {
             /* The request is in a long wait, such as a blocking query, and the client has closed
              * its sending side. That looks the same as a disconnect, so assume that the client has

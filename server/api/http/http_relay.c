@@ -237,6 +237,11 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
             http_kept_query_add(&relay->kept, slice_from(bytes.data + size, bytes.size - size));
             relay->headed = true;
             conn->private.status = (uint16_t)http_head_status(head);
+            if (conn->private.status == 500 &&
+                http_head_value(head, HTTP_SUPERSEDED_HEADER).size > 0) {
+                http_sequence_refused(&conn->request);
+            }
+            http_sequence_end(&conn->request, conn->private.status);
             http_quota_note_response(conn, conn->private.status);
             conn->close_after = http_head_closes(head);
             /* Add "Connection: close" if this agent is shutting down, or if a body announced with
@@ -362,13 +367,6 @@ static const struct upstream_handlers relay_handlers = {
     .on_writable = relay_on_writable,
 };
 
-static bool relay_is_repeatable(const struct http_request *request)
-{
-    return (request->method & (HTTP_METHOD_GET | HTTP_METHOD_HEAD | HTTP_METHOD_OPTIONS)) != 0 ||
-           (request->method == HTTP_METHOD_PUT &&
-            slice_starts_with(request->path, SLICE_LITERAL("/v1/session/renew/")));
-}
-
 /* Appends the original request head to `out`. Marks the request as relayed, and adds this agent's
  * default token if the client sent none. The mark comes first, because a server reads the first
  * header of a name. */
@@ -381,6 +379,7 @@ static void relay_put_head(struct http_request *request, struct http_kept_query 
 
     buffer_append_slice(out, http_line_next(&lines));
     http_put_header_text(out, HTTP_RELAYED_HEADER, "1");
+    http_sequence_put_header(request, out);
     http_kept_query_begin(request, kept, out);
     if (http_translates(request)) {
         http_put_header_text(out, UPSTREAM_TRANSLATE_HEADER, "1");
@@ -427,7 +426,7 @@ static bool relay_open(struct http_request *request, struct upstream *local,
     const struct upstream_terms terms = {
         .client = client,
         .client_bytes = memcmp(client + 4, nobody, 12) == 0 ? 4 : 16,
-        .repeatable = relay_is_repeatable(request),
+        .repeatable = http_is_repeatable(request),
         .waits = request->method == HTTP_METHOD_GET && http_has_param(request, "index"),
         .open_ended = open_ended,
     };
@@ -513,7 +512,8 @@ bool http_relay_streams(const struct http_request *request)
 bool http_relay_begin(struct http_request *request)
 {
     http_timing_begin(request);
-    return relay_open(request, relay_local_upstream(request), http_other_datacenter(request), true);
+    return http_sequence_begin(request) &&
+           relay_open(request, relay_local_upstream(request), http_other_datacenter(request), true);
 }
 
 void http_relay_add(struct http_conn *conn, const char *data, size_t size)
@@ -592,7 +592,7 @@ static void relay_recall(struct http_request *request)
 
     request->private->timed_out = true; /* A woken or deferred query must not wait here again. */
     if (!request->private->authenticating &&
-        (!relay_is_repeatable(request) || !relay_has_input(conn))) {
+        (!http_is_repeatable(request) || !relay_has_input(conn))) {
         http_read_abandon(request);
         return;
     }

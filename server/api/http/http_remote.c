@@ -190,6 +190,7 @@ static void put_origin(const struct http_request *request, struct buffer *out)
     if (node[0] != '\0' && http_header_is_safe(NODE_HEADER, node)) {
         http_put_header_text(out, NODE_HEADER, node);
     }
+    http_sequence_put_header(request, out);
     if (http_is_call(request)) {
         http_put_header_text(out, CALL_HEADER, "1");
     }

@@ -395,6 +395,13 @@ bool http_route_check(struct http_request *request)
     return http_route_check_params(request);
 }
 
+bool http_is_repeatable(const struct http_request *request)
+{
+    return (request->method & (HTTP_METHOD_GET | HTTP_METHOD_HEAD | HTTP_METHOD_OPTIONS)) != 0 ||
+           (request->method == HTTP_METHOD_PUT &&
+            slice_starts_with(request->path, SLICE_LITERAL("/v1/session/renew/")));
+}
+
 bool http_route_check_params(struct http_request *request)
 {
     const struct http_route *route = request->private->route;
@@ -410,7 +417,8 @@ void http_route_dispatch(struct http_request *request)
     assert(request->private->phase == HTTP_PHASE_HANDLER);
     http_conn_enter(conn);
     http_timing_begin(request);
-    if (options->gate == NULL || options->gate(options->gate_context, request)) {
+    if (http_sequence_begin(request) &&
+        (options->gate == NULL || options->gate(options->gate_context, request))) {
         http_relay_reroute(request);
         http_acl_dispatch(request);
     }

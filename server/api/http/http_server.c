@@ -325,6 +325,7 @@ void http_server_maybe_free(struct http_server *http)
     http_gzip_pool_deinit(&http->gzip);
     buffer_deinit(&http->body);
     buffer_deinit(&http->command);
+    http_sequence_deinit(http);
     buffer_deinit(&http->response_headers);
     free(http->timings);
     free(http->deadlines);
@@ -557,6 +558,7 @@ int http_server_new(const struct http_options *options, struct http_server **out
     http->handles = 2;
     TAILQ_INIT(&http->anonymous);
     http_scheduler_init(http);
+    http_sequence_init(http);
     http_read_open(http);
     int rc = server_listen_all(http, "http", options->addresses, options->port, err);
 

@@ -42,6 +42,10 @@ static void write_on_done(void *context, enum consensus_error error,
             metrics_count(request->conn->http->options.metrics, METRIC_RPC_REQUEST_ERROR, 1);
             http_reply_failure(request, 0, consensus_strerror(error));
         } else if (result->status == COMMAND_REFUSED) {
+            if (result->superseded) {
+                http_sequence_refused(request);
+                http_add_header(request, HTTP_SUPERSEDED_HEADER, "1");
+            }
             /* The state machine refused the command. Send its error text unchanged, because clients
              * match on the text's prefix. */
             http_reply_failure(request, 0, result->error.text);
@@ -111,20 +115,38 @@ static bool write_is_permitted(struct http_request *request, struct slice comman
     return refusal == 0;
 }
 
+struct slice http_write_sequenced(const struct http_request *request, struct slice command,
+                                  struct buffer *out)
+{
+    if (consensus_feature_level(request->conn->http->options.consensus) < FEATURE_LEVEL_1_4) {
+        return command;
+    }
+    const struct slice sequence = http_sequence_get(request, out);
+
+    if (sequence.size > 0) {
+        command_encode_sequenced(out, command, sequence);
+        command = buffer_slice(out);
+    }
+    return out->failed ? SLICE_EMPTY : command;
+}
+
 static void write_submit(struct http_request *request, struct slice command,
                          consensus_propose_done done, void *context)
 {
     struct consensus *consensus = request->conn->http->options.consensus;
     const uint64_t sender = consensus_sender(&request->caller, http_is_from_patroni(request));
+    struct buffer scratch = {0};
+    const struct slice sequenced = http_write_sequenced(request, command, &scratch);
 
     http_request_hold(request);
     if (command_importance(command) == COMMAND_IGNORED) {
-        consensus_propose_for(consensus, sender, command, NULL, done, context);
+        consensus_propose_for(consensus, sender, sequenced, NULL, done, context);
     } else {
         const struct journal_entry origin = http_journal_origin(request);
 
-        consensus_propose_for(consensus, sender, command, &origin, done, context);
+        consensus_propose_for(consensus, sender, sequenced, &origin, done, context);
     }
+    buffer_deinit(&scratch);
 }
 
 /* A write whose authorization depends on the state. It is authorized and proposed again if that

@@ -150,7 +150,7 @@ bool consensus_space_spares(struct consensus *consensus, struct slice command)
 {
     struct store_txn txn;
 
-    if (command_type_of(command) == COMMAND_ACL) {
+    if (command_type_of(command_unwrap(command)) == COMMAND_ACL) {
         return true;
     }
     store_read_begin(consensus->store, &txn);

@@ -390,6 +390,7 @@ static bool apply_type(struct apply *apply, const struct command *command,
         break;
     case COMMAND_JOURNALED:
     case COMMAND_GUARDED:
+    case COMMAND_SEQUENCED:
         break;
     }
     return true;
@@ -523,7 +524,12 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
                                          .memo = command.type == COMMAND_RESTORE ? NULL : &memo};
     apply.offset = restore_index_offset(txn);
     apply.index += apply.offset;
-    if (command.journaled) {
+    if (command.sequenced && !sequence_admit(txn, index, &command.sequence)) {
+        result->status = COMMAND_REFUSED;
+        result->superseded = true;
+        (void)errmsg_fail(&result->error, "the write was cancelled, because a later one through "
+                                          "the same agent has overtaken it, try again");
+    } else if (command.journaled) {
         apply_journaled(&apply, &command);
     } else {
         apply_command(&apply, &command);

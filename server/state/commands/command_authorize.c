@@ -74,6 +74,7 @@ static int authorize_command(const struct caller *caller, struct guard *guard,
     case COMMAND_MEMBER:
     case COMMAND_JOURNALED:
     case COMMAND_GUARDED:
+    case COMMAND_SEQUENCED:
         break;
     }
     return may ? 0 : AUTHORIZE_EDENIED;

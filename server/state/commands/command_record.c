@@ -292,6 +292,14 @@ void command_encode_guarded(struct buffer *out, struct slice command, struct sli
     buffer_append_slice(out, guard);
 }
 
+void command_encode_sequenced(struct buffer *out, struct slice command, struct slice sequence)
+{
+    encode_header_at(out, COMMAND_SEQUENCED,
+                     feature_level_higher(FEATURE_LEVEL_1_4, command_feature_level(command)));
+    buffer_put_string(out, command);
+    buffer_append_slice(out, sequence);
+}
+
 /* If `command` has the type `wrapper`, returns the command that is stored `offset` bytes after its
  * header. Otherwise returns `command`. */
 static struct slice unwrap(struct slice command, enum command_type wrapper, size_t offset)
@@ -305,9 +313,15 @@ static struct slice unwrap(struct slice command, enum command_type wrapper, size
     return reader_string(&reader);
 }
 
+struct slice command_without_sequence(struct slice command)
+{
+    return unwrap(command, COMMAND_SEQUENCED, 0);
+}
+
 struct slice command_unwrap(struct slice command)
 {
-    return unwrap(unwrap(command, COMMAND_JOURNALED, sizeof(uint64_t)), COMMAND_GUARDED, 0);
+    command = unwrap(command, COMMAND_JOURNALED, sizeof(uint64_t));
+    return unwrap(command_without_sequence(command), COMMAND_GUARDED, 0);
 }
 
 enum feature_level command_feature_level(struct slice command)
@@ -420,6 +434,7 @@ bool command_grows(struct slice command)
     case COMMAND_AGENT_CAS:
     case COMMAND_JOURNALED:
     case COMMAND_GUARDED:
+    case COMMAND_SEQUENCED:
         break;
     }
     return false;
@@ -686,22 +701,44 @@ static bool decode_guarded(struct slice bytes, struct command *out)
     return guard_valid(out->guard);
 }
 
+/* Decodes a command that may be wrapped in a COMMAND_SEQUENCED. */
+static bool decode_sequenced(struct slice bytes, struct command *out)
+{
+    struct reader reader = reader_from(bytes);
+    const uint8_t version = reader_u8(&reader);
+
+    out->sequenced = reader_u8(&reader) == COMMAND_SEQUENCED;
+    if (!out->sequenced) {
+        return decode_guarded(bytes, out);
+    }
+    const uint64_t now_ms = reader_u64(&reader);
+    const struct slice wrapped = reader_string(&reader);
+
+    if (reader.failed || version < FEATURE_LEVEL_1_4 || !version_is_supported(version) ||
+        !decode_guarded(wrapped, out)) {
+        return false;
+    }
+    out->now_ms = now_ms;
+    return sequence_decode(slice_from(reader.at, (size_t)(reader.end - reader.at)), &out->sequence);
+}
+
 bool command_decode(struct slice bytes, struct command *out)
 {
     struct reader reader = reader_from(bytes);
     const uint8_t version = reader_u8(&reader);
 
     out->guard = SLICE_EMPTY;
+    out->sequenced = false;
     out->journaled = version == COMMAND_VERSION && reader_u8(&reader) == COMMAND_JOURNALED;
     if (!out->journaled) {
-        return decode_guarded(bytes, out);
+        return decode_sequenced(bytes, out);
     }
     const uint64_t now_ms = reader_u64(&reader);
     const uint64_t wall_ms = reader_u64(&reader);
     const struct slice wrapped = reader_string(&reader);
 
     out->type = COMMAND_JOURNALED;
-    if (reader.failed || (wrapped.size > 0 && !decode_guarded(wrapped, out)) ||
+    if (reader.failed || (wrapped.size > 0 && !decode_sequenced(wrapped, out)) ||
         !journal_decode(slice_from(reader.at, (size_t)(reader.end - reader.at)), &out->origin)) {
         return false;
     }

@@ -3,20 +3,25 @@ with Lowe's cache of visited states.
 
 An Operation has a start time, an end time and a kind: "write", "read" or "cas" (compare-and-set).
 Values must be hashable. `end` is None if the outcome is unknown; such an operation may take effect
-at any later time, or never.
+at any later time, or never. There is one exception. If it went through the agent `via`, and its
+client gave up at the time `failed`, it cannot follow an acknowledged write that began later through
+the same agent.
 
 The real compare-and-set compares versions. Every write in a history has a unique value, so the
 model compares values instead."""
 
 
 class Operation:
-    __slots__ = ("start", "end", "kind", "value", "expected", "done")
+    __slots__ = ("start", "end", "kind", "value", "expected", "done", "via", "failed")
 
-    def __init__(self, start, end, kind, value=None, expected=None, done=True):
+    def __init__(
+        self, start, end, kind, value=None, expected=None, done=True, via=None, failed=None
+    ):
         self.start, self.end = start, end
         self.kind, self.value = kind, value
         self.expected = expected  # cas: the value that the register must hold
         self.done = done  # cas: whether the operation succeeded
+        self.via, self.failed = via, failed
 
     def __repr__(self):
         return "%s(%r%s) %s [%.4f, %s]" % (
@@ -26,7 +31,19 @@ class Operation:
             "" if self.done else "refused",
             self.start,
             "%.4f" % self.end if self.end is not None else "unknown",
-        )
+        ) + (" via %s, failed at %s" % (self.via, self.failed) if self.via else "")
+
+
+def supersedes(later, earlier):
+    """Returns whether `earlier` can no longer take effect once `later` has."""
+    return (
+        earlier.via is not None
+        and earlier.end is None
+        and later.via == earlier.via
+        and later.kind != "read"
+        and later.end is not None
+        and later.start > earlier.failed
+    )
 
 
 def apply(operation, state):
@@ -68,6 +85,16 @@ def check(operations, initial=None, states_max=200000):
     ends = [infinity if one.end is None else one.end for one in operations]
     count = len(operations)
     must = sum(1 << position for position in range(count) if operations[position].end is not None)
+    # For each operation, the set of those after which it cannot take effect.
+    barriers = [
+        sum(1 << position for position in range(count) if supersedes(operations[position], one))
+        if one.end is None
+        else 0
+        for one in operations
+    ]
+    superseding = 0
+    for barrier in barriers:
+        superseding |= barrier
     seen = set()
     stack = [(0, (initial,))]
     while stack:
@@ -82,7 +109,7 @@ def check(operations, initial=None, states_max=200000):
         # An operation cannot come next if it started after another remaining operation ended.
         candidates, first_end = [], infinity
         for position in range(count):
-            if not taken >> position & 1:
+            if not taken >> position & 1 and not taken & barriers[position]:
                 if operations[position].start > first_end:
                     break
                 first_end = min(first_end, ends[position])
@@ -94,11 +121,13 @@ def check(operations, initial=None, states_max=200000):
         ]
         following = [(position, after) for position, after in following if after is not None]
         # Take completed operations that leave the state unchanged right away. Delaying them cannot
-        # make another order valid.
+        # make another order valid, unless they supersede a write.
         idle = [
             position
             for position, after in following
-            if after == state and operations[position].end is not None
+            if after == state
+            and operations[position].end is not None
+            and not superseding >> position & 1
         ]
         if idle:
             stack.append((taken | sum(1 << position for position in idle), state))

@@ -4,11 +4,11 @@ import random
 
 import pytest
 
-from linearizable import Operation, apply, check
+from linearizable import Operation, apply, check, supersedes
 
 
-def write(start, end, value):
-    return Operation(start, end, "write", value)
+def write(start, end, value, **route):
+    return Operation(start, end, "write", value, **route)
 
 
 def read(start, end, value):
@@ -50,6 +50,21 @@ def cas(start, end, expected, value, done):
             [write(0, None, 1), read(1, 2, 1), read(3, 4, None)],
             False,
         ),
+        (
+            "a failed write that undoes a later one through its agent",
+            [write(0, None, 1, via="a", failed=1), write(2, 3, 2, via="a"), read(4, 5, 1)],
+            False,
+        ),
+        (
+            "a failed write that undoes one through another agent",
+            [write(0, None, 1, via="a", failed=1), write(2, 3, 2, via="b"), read(4, 5, 1)],
+            True,
+        ),
+        (
+            "a failed write that undoes one that began before the failure",
+            [write(0, None, 1, via="a", failed=2.5), write(2, 3, 2, via="a"), read(4, 5, 1)],
+            True,
+        ),
         ("a cas in order", [write(0, 1, 1), cas(2, 3, 1, 2, True), read(4, 5, 2)], True),
         (
             "two cas from one value",
@@ -78,7 +93,7 @@ def explained(operations):
         chosen += [one for position, one in enumerate(open_ones) if mask >> position & 1]
         for order in itertools.permutations(chosen):
             if any(
-                later.end is not None and later.end < earlier.start
+                (later.end is not None and later.end < earlier.start) or supersedes(earlier, later)
                 for position, earlier in enumerate(order)
                 for later in order[position + 1 :]
             ):
@@ -112,6 +127,8 @@ def test_the_checker_agrees_with_exhaustive_search_on_random_histories():
                     cas(start, end, random.choice(values), number, random.random() < 0.6)
                 )
                 values.append(number)
+            operations[-1].via = random.choice((None, "a", "a", "b"))
+            operations[-1].failed = start + random.uniform(0, 2) if end is None else None
         relevant = [one for one in operations if one.end is not None or one.kind != "read"]
         results.append(check(operations))
         assert results[-1] is explained(relevant), operations

@@ -1,9 +1,9 @@
 """Injects network and process faults while clients use registers and a lock.
 
 Links are cut fully, partly or in one direction, or made lossy or slow. Servers are killed or
-paused, and some entries are slow to apply. Responses must stay linearizable, the lock must never
-have two holders, and all stores must be equal after the faults end. NETWORK_SECONDS (default 60)
-sets how long the faults last."""
+paused, and some entries are slow to apply. Responses must stay linearizable, a failed write
+through an agent must not undo a later one, the lock must never have two holders, and all stores
+must be equal after the faults end. NETWORK_SECONDS (default 60) sets how long the faults last."""
 import os
 import random
 import threading
@@ -97,7 +97,8 @@ def progress(cluster):
 def test_responses_stay_linearizable_under_link_faults_kills_and_pauses():
     with Site(namespaces=True) as cluster:
         ending, counts, unsupported = threading.Event(), {}, set()
-        clients = [Client(cluster, number, ending) for number in range(CLIENTS)]
+        agent = cluster.start_agent()
+        clients = [Client(cluster, number, ending, agent) for number in range(CLIENTS)]
         clients.append(SlowClient(cluster, CLIENTS, ending))
         lockers = [Locker(cluster, "locker-%d" % number, ending) for number in range(2)]
         for thread in clients + lockers:

@@ -197,10 +197,11 @@ BALLAST_KEYS = 4000
 
 class Client(threading.Thread):
     """Sends reads, blocking listings, writes and compare-and-sets to random servers, and records
-    their results."""
+    their results. Half of the writes go through the client agent `agent`, if there is one."""
 
-    def __init__(self, cluster, number, ending):
+    def __init__(self, cluster, number, ending, agent=None):
         super().__init__(daemon=True)
+        self.agent = agent
         self.cluster, self.number, self.ending = cluster, number, ending
         self.history = {}  # key -> operations
         self.last = 0
@@ -221,10 +222,11 @@ class Client(threading.Thread):
 
     def note(self, key, start, kind, outcome, **fields):
         """Records an operation. `outcome` is None if there was no response."""
-        end = time.monotonic() if outcome is not None else None
+        now = time.monotonic()
+        end, failed = (now, None) if outcome is not None else (None, now)
         self.responded += outcome is not None
         self.history.setdefault(key, []).append(
-            Operation(start, end, kind, done=bool(outcome), **fields)
+            Operation(start, end, kind, done=bool(outcome), failed=failed, **fields)
         )
 
     def server(self):
@@ -260,28 +262,24 @@ class Client(threading.Thread):
             self.note(key, start, "read", True, value=found[0])
         return found
 
-    def put(self, key, value, query=""):
+    def put(self, key, kind, query="", **fields):
+        via = random.choice((self.agent, None))
+        # An impatient client leaves writes behind in paused servers and cut links.
+        timeout = random.choice((0.3, TIMEOUT)) if via else TIMEOUT
+        value, start = self.value(), time.monotonic()
         try:
-            return self.server().put(key, value, query, timeout=TIMEOUT)
+            outcome = (via or self.server()).put(key, value, query, timeout=timeout)
         except Exception:  # noqa: BLE001 - unknown outcome
-            return None
+            outcome = None
+        self.note(key, start, kind, outcome, value=value, via=via and via.name, **fields)
 
     def write(self, key):
-        value, start = self.value(), time.monotonic()
-        self.note(key, start, "write", self.put(key, value), value=value)
+        self.put(key, "write")
 
     def cas(self, key):
         found = self.read(key)
         if found is not None:
-            value, start = self.value(), time.monotonic()
-            self.note(
-                key,
-                start,
-                "cas",
-                self.put(key, value, "?cas=%d" % found[1]),
-                value=value,
-                expected=found[0],
-            )
+            self.put(key, "cas", "?cas=%d" % found[1], expected=found[0])
 
 
 class SlowClient(Client):

@@ -655,6 +655,7 @@ static struct fault server_faults[] = {
     {"size", fault_size, KIND_ALONE},       {"backup", fault_backup, KIND_ALONE},
     {"names", fault_names, KIND_ALONE},     {"empty", fault_empty, KIND_ALONE},
     {"entries", fault_entries, KIND_ALONE}, {"absence", fault_absence, KIND_ALONE},
+    {"late", fault_late, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last seven run only if they are selected. */

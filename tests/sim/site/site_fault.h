@@ -110,6 +110,11 @@ void fault_backup(void);
 /* Lets workers apply entries and restores slowly, and checks which reads pass them. */
 void fault_entries(void);
 
+/* --- site_late.c --- */
+
+/* Delays a write until its client has given up, and checks that it does not undo a later one. */
+void fault_late(void);
+
 /* --- site_damage.c --- */
 
 /* Restarts any set of servers with damaged logs, and returns when all of them vote again. */

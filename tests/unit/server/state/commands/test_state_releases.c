@@ -11,7 +11,7 @@
 #include "tests/unit/support/unit.h"
 
 /* The command types that no release has yet, each surrounded by spaces. */
-static const char unreleased_types[] = " ";
+static const char unreleased_types[] = " COMMAND_SEQUENCED ";
 
 /* The types of the replayed commands that have changed the state. */
 static bool effective[UINT8_MAX + 1];
@@ -31,6 +31,7 @@ static void note_effect(const struct command *command)
     effective[command->type] = true;
     effective[COMMAND_JOURNALED] |= command->journaled;
     effective[COMMAND_GUARDED] |= command->guard.size > 0;
+    effective[COMMAND_SEQUENCED] |= command->sequenced;
 }
 
 static void compare_outcomes(const char *directory, struct replay *replay, struct reader *outcomes)

@@ -196,8 +196,6 @@ bool site_revisions_update(struct site *site);
 
 /* --- site_text.c --- */
 
-/* The section [pgbouncer] of PgBouncer's configuration. */
-extern const char site_pgbouncer_settings[];
 /* Validates the description, updates the secrets, and fills site->files. */
 bool site_generate(struct site *site);
 
@@ -213,6 +211,15 @@ const char *site_pg_data_dir(struct site *site, const char *scope);
  * Fails for local settings that it cannot merge. */
 bool site_add_patroni_config(struct site *site, const char *scope, const char *name,
                              const char *token);
+
+/* --- site_pgbouncer.c --- */
+
+/* The section [pgbouncer] of PgBouncer's configuration. */
+extern const char site_pgbouncer_settings[];
+/* Checks the content of local/pgbouncer.ini, and adds it to site->local. */
+bool site_take_pgbouncer(struct site *site, const char *name, json_t *content);
+/* Adds the files for PgBouncer on the application host `name` to site->files. */
+void site_add_pgbouncer(struct site *site, const char *name);
 
 /* --- site_yaml.c --- */
 

@@ -26,23 +26,6 @@ static bool take_settings(struct site *site, const char *name, json_t *content)
            site_error(site, "%s", err.text);
 }
 
-/* At a second heading of its section, PgBouncer silently resets all earlier settings, including
- * those that keep it away from a former primary. */
-static bool take_pgbouncer(struct site *site, const char *name, json_t *content)
-{
-    (void)json_object_set(site->local, name, content);
-    for (const char *line = json_string_value(content); line != NULL; line = strchr(line, '\n')) {
-        line += strspn(line, " \t\r\n");
-        if (slice_starts_with(slice_from_text(line), SLICE_LITERAL("[pgbouncer]"))) {
-            return site_error(site,
-                              "%s: delete the line [pgbouncer], after which PgBouncer would "
-                              "forget the generated settings",
-                              site_path(site, name));
-        }
-    }
-    return true;
-}
-
 const char *site_local_patroni(struct site *site, const char *scope, const char *host)
 {
     return host == NULL ? site_format(site, "local/patroni/%s.hcl", scope)
@@ -109,7 +92,7 @@ bool site_local_read(struct site *site)
     }
     site->local = site_keep(site, json_object());
     cli_show_warnings(true);
-    if (!read_optional(site, "local/pgbouncer.ini", take_pgbouncer) ||
+    if (!read_optional(site, "local/pgbouncer.ini", site_take_pgbouncer) ||
         !read_optional(site, "local/all.hcl", take_settings) ||
         !read_optional(site, "local/servers.hcl", take_settings)) {
         return false;

@@ -32,6 +32,15 @@ static const struct attribute {
     {"cluster", "pg_data_dir", JSON_STRING, "/var/lib/postgresql/shop"},
     {"cluster", "rest_port", JSON_INTEGER, "8008"},
     {"cluster", "early_failover", JSON_INTEGER, "15"},
+    {"cluster", "networks", JSON_ARRAY, "[\"10.0.5.0/24\"]"},
+    /* site_choices.c has a row for each of these. */
+    {"cluster", "pool_mode", JSON_STRING, "session"},
+    {"cluster", "max_connections", JSON_INTEGER, "200"},
+    {"cluster", "tls", JSON_STRING, "required"},
+    {"cluster", "pg_hba", JSON_STRING, "dynamic"},
+    {"cluster", "admit", JSON_STRING, "named"},
+    {"cluster", "member_suffix", JSON_STRING, "_dc2"},
+    {"cluster", "retained_wal_mb", JSON_INTEGER, "2048"},
 };
 
 static const struct attribute *attribute_find(const char *block, const char *key)

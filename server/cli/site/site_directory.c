@@ -123,8 +123,11 @@ bool site_load(struct site *site)
                           "missing file. Use `site create` only for a new site",
                           site->dir);
     }
-    return read_json(site, SITE_SECRETS, &site->secrets) && site_secrets_open(site) &&
-           site_revisions_check(site) && read_json(site, SITE_CHECKSUMS, &site->checksums);
+    if (!read_json(site, SITE_SECRETS, &site->secrets) || !site_secrets_open(site)) {
+        return false;
+    }
+    site_find_existing(site);
+    return site_revisions_check(site) && read_json(site, SITE_CHECKSUMS, &site->checksums);
 }
 
 /* --- planning --- */

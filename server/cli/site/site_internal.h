@@ -51,6 +51,8 @@ struct site {
     json_t *revoked; /* accessor ID -> owner */
     json_t *servers; /* address -> name, for the servers and for former ones that may still run */
 
+    json_t *existing;  /* Its keys are the scopes for which an earlier command has written files. */
+    json_t *members;   /* "SCOPE/HOST" -> the settings in that host's config-SCOPE.yml */
     json_t *local;     /* file name -> content, or Patroni's parsed settings, for `local` */
     json_t *checksums; /* file name -> checksum of what was generated last time */
     json_t *files;     /* file name -> generated content */
@@ -145,6 +147,21 @@ bool site_clusters_meet(const json_t *cluster, const json_t *other);
  * stands for an unknown one. */
 const char *site_port_rival(const struct site *site, const json_t *cluster, json_int_t port);
 
+/* --- site_choices.c --- */
+
+/* Fills site->existing from the description and the secrets, before a command changes them. */
+void site_find_existing(struct site *site);
+/* Returns true if this command is the first to write files for the cluster. */
+bool site_is_new(const struct site *site, const char *scope);
+/* Gives each new cluster the safe value of each choice that it lacks. */
+void site_choices_complete(struct site *site);
+/* Checks the values of a cluster's choices. */
+bool site_choices_check(struct site *site, const json_t *cluster);
+/* Returns true if `value` is in effect for `key`, which is a choice among words. */
+bool site_chooses(const json_t *cluster, const char *key, const char *value);
+/* Prints the choices that each cluster has yet to make. */
+void site_choices_report(struct site *site);
+
 /* --- site_new_members.c --- */
 
 /* Gives each host that has joined a cluster since the last run the services of the cluster's
@@ -201,6 +218,21 @@ bool site_generate(struct site *site);
 
 /* --- site_patroni.c --- */
 
+/* A cluster's host, the blocks that describe the two, and Patroni's configuration so far. */
+struct site_member {
+    const char *scope, *name; /* `name` is that of the host. */
+    const json_t *cluster, *host;
+    json_t *settings;
+};
+
+/* Returns the section at a path such as "bootstrap.dcs.postgresql", and adds it if it is missing.
+ */
+json_t *site_section(struct site *site, json_t *settings, const char *path);
+/* Returns the value at such a path, or NULL. */
+json_t *site_lookup(const json_t *settings, const char *path);
+/* Returns the settings in a host's config-SCOPE.yml, or NULL if it gets no such file, or if
+ * site_add_patroni_config has not yet run for it. */
+json_t *site_member_settings(struct site *site, const char *scope, const char *name);
 /* Returns true if the cluster's hosts get a complete configuration of Patroni. */
 bool site_configures_patroni(const json_t *cluster);
 /* Returns the port of the cluster's REST API, or the default one if `cluster` is NULL. */

@@ -6,12 +6,6 @@
 
 #define POSTGRES_HOME "/var/lib/postgresql"
 
-/* A cluster's host, and the blocks that describe the two. */
-struct member {
-    const char *scope, *name;
-    const json_t *cluster, *host;
-};
-
 bool site_configures_patroni(const json_t *cluster)
 {
     return json_is_true(json_object_get(cluster, "configure_patroni"));
@@ -29,10 +23,34 @@ const char *site_pg_data_dir(struct site *site, const char *scope)
     return given != NULL ? json_string_value(given) : site_format(site, POSTGRES_HOME "/%s", scope);
 }
 
+json_t *site_section(struct site *site, json_t *settings, const char *path)
+{
+    do {
+        const int size = (int)strcspn(path, ".");
+
+        settings = site_child(settings, site_format(site, "%.*s", size, path));
+        path += size;
+    } while (*path++ == '.');
+    return settings;
+}
+
+json_t *site_lookup(const json_t *settings, const char *path)
+{
+    const size_t size = strcspn(path, ".");
+    json_t *value = json_object_getn(settings, path, size);
+
+    return path[size] == '\0' ? value : site_lookup(value, path + size + 1);
+}
+
+json_t *site_member_settings(struct site *site, const char *scope, const char *name)
+{
+    return json_object_get(site->members, site_format(site, "%s/%s", scope, name));
+}
+
 /* --- the generated settings --- */
 
 /* Returns a section with the addresses at which the member listens and is reached. */
-static json_t *endpoint(struct site *site, const struct member *member, int port)
+static json_t *endpoint(struct site *site, const struct site_member *member, int port)
 {
     const char *address = json_get_text(member->host, "address");
     const bool ipv6 = strchr(address, ':') != NULL;
@@ -43,7 +61,7 @@ static json_t *endpoint(struct site *site, const struct member *member, int port
                      site_format(site, ipv6 ? "[%s]:%d" : "%s:%d", address, port));
 }
 
-static json_t *login(struct site *site, const struct member *member, const char *user,
+static json_t *login(struct site *site, const struct site_member *member, const char *user,
                      const char *purpose)
 {
     return json_pack("{ss ss}", "username", user, "password",
@@ -55,7 +73,7 @@ static void put(json_t *object, const char *key, json_t *value)
     (void)json_object_set_new(object, key, value);
 }
 
-static json_t *restapi_section(struct site *site, const struct member *member)
+static json_t *restapi_section(struct site *site, const struct site_member *member)
 {
     json_t *section = endpoint(site, member, site_rest_port(member->cluster));
 
@@ -64,7 +82,7 @@ static json_t *restapi_section(struct site *site, const struct member *member)
     return section;
 }
 
-static json_t *bootstrap_section(struct site *site, const struct member *member)
+static json_t *bootstrap_section(struct site *site, const struct site_member *member)
 {
     json_t *delay = json_object_get(member->cluster, "early_failover");
     json_t *dcs = json_pack("{sb sb si si si}", "synchronous_mode", true, "failsafe_mode", true,
@@ -83,7 +101,7 @@ static json_t *bootstrap_section(struct site *site, const struct member *member)
                      "UTF8", "pg_hba", "local all all peer");
 }
 
-static json_t *postgresql_section(struct site *site, const struct member *member)
+static json_t *postgresql_section(struct site *site, const struct site_member *member)
 {
     const int version = (int)site_number(member->cluster, "pg_version", SITE_DEFAULT_PG_VERSION);
     json_t *section = endpoint(site, member, (int)site_number(member->cluster, "port", 0));
@@ -102,9 +120,9 @@ static json_t *postgresql_section(struct site *site, const struct member *member
     return section;
 }
 
-static json_t *generated_settings(struct site *site, const struct member *member, const char *token)
+static void add_basics(struct site *site, const struct site_member *member, const char *token)
 {
-    json_t *settings = site_keep(site, json_object());
+    json_t *settings = member->settings;
 
     site_set(settings, "scope", member->scope);
     site_set(settings, "namespace", site_setting(site, "namespace"));
@@ -115,7 +133,12 @@ static json_t *generated_settings(struct site *site, const struct member *member
     put(settings, "restapi", restapi_section(site, member));
     put(settings, "bootstrap", bootstrap_section(site, member));
     put(settings, "postgresql", postgresql_section(site, member));
-    return settings;
+}
+
+/* Adds every setting that a local one may replace. */
+static void add_generated(struct site *site, const struct site_member *member, const char *token)
+{
+    add_basics(site, member, token);
 }
 
 /* --- access to PostgreSQL --- */
@@ -131,7 +154,8 @@ static void admit(struct site *site, json_t *postgresql, const char *source, boo
 
 /* Appends to the operator's rules, which thus take precedence. The members and the application
  * hosts are named, because they may be in other subnets. */
-static void add_access_rules(struct site *site, const struct member *member, json_t *postgresql)
+static void add_access_rules(struct site *site, const struct site_member *member,
+                             json_t *postgresql)
 {
     const char *name;
     json_t *host;
@@ -202,10 +226,20 @@ static void add_rewind_login(json_t *postgresql)
     }
 }
 
+/* Adds and checks whatever depends on settings that a local one may have replaced. */
+static bool add_derived(struct site *site, const struct site_member *member)
+{
+    json_t *postgresql = json_object_get(member->settings, "postgresql");
+
+    add_rewind_login(postgresql);
+    add_access_rules(site, member, postgresql);
+    return true;
+}
+
 /* --- the file --- */
 
 /* Returns what the operator has yet to give, or NULL if nothing is missing. */
-static const char *find_missing(struct site *site, const struct member *member,
+static const char *find_missing(struct site *site, const struct site_member *member,
                                 const json_t *settings)
 {
     if (json_object_get(member->host, "address") == NULL) {
@@ -225,11 +259,12 @@ static const char *find_missing(struct site *site, const struct member *member,
 bool site_add_patroni_config(struct site *site, const char *scope, const char *name,
                              const char *token)
 {
-    const struct member member = {scope, name, json_object_get(site->clusters, scope),
-                                  json_object_get(site->hosts, name)};
-    json_t *settings = generated_settings(site, &member, token);
+    json_t *settings = site_keep(site, json_object());
+    const struct site_member member = {scope, name, json_object_get(site->clusters, scope),
+                                       json_object_get(site->hosts, name), settings};
     struct buffer text = {0};
 
+    add_generated(site, &member, token);
     if (!merge_local(site, settings, site_local_patroni(site, scope, NULL)) ||
         !merge_local(site, settings, site_local_patroni(site, scope, name))) {
         return false;
@@ -241,8 +276,10 @@ bool site_add_patroni_config(struct site *site, const char *scope, const char *n
                                     scope, missing));
         return true;
     }
-    add_rewind_login(json_object_get(settings, "postgresql"));
-    add_access_rules(site, &member, json_object_get(settings, "postgresql"));
+    if (!add_derived(site, &member)) {
+        return false;
+    }
+    (void)json_object_set(site->members, site_format(site, "%s/%s", scope, name), settings);
     buffer_append_text(&text, "# Patroni reads the section bootstrap only when it creates the "
                               "cluster. Later, use `patronictl edit-config`.\n" SITE_GENERATED);
     site_put_yaml(&text, settings, 0);

@@ -233,5 +233,6 @@ void site_report(struct site *site, const char *saved)
     {
         cli_say("==> %s\n", name);
     }
+    site_choices_report(site);
     print_leftovers(site);
 }

@@ -450,6 +450,7 @@ bool site_generate(struct site *site)
     const char *name;
 
     site_complete_new_members(site);
+    site_choices_complete(site);
     if (!site_validate(site) || !site_secrets_update(site) || !site_local_read(site)) {
         return false;
     }

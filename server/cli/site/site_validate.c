@@ -204,7 +204,7 @@ static bool check_cluster(struct site *site, const char *scope, const json_t *cl
     return check_range(site, cluster, "port", 1, UINT16_MAX) &&
            check_range(site, cluster, "rest_port", 1, UINT16_MAX) &&
            (json_object_get(cluster, "port") == NULL || check_port(site, scope, cluster)) &&
-           check_patroni(site, scope, cluster);
+           site_choices_check(site, cluster) && check_patroni(site, scope, cluster);
 }
 
 /* Reserves the cluster's alias, so that no host's token can redirect it. Clusters may share an

@@ -33,6 +33,8 @@ void site_init(struct site *site, const char *dir)
     site->secrets = site_keep(site, json_object());
     site->checksums = site_keep(site, json_object());
     site->extras = site_keep(site, json_object());
+    site->existing = site_keep(site, json_object());
+    site->members = site_keep(site, json_object());
     site->notes = site_keep(site, json_object());
 }
 

@@ -30,6 +30,7 @@ PGBOUNCER = {
     "dns_max_ttl": 0,
     "dns_nxdomain_ttl": 0,
     "dns_zone_check_period": 0.1,
+    "server_fast_close": 1,
     "server_lifetime": 60,
     "server_login_retry": 0.1,
     "server_connect_timeout": 2,
@@ -90,7 +91,6 @@ def start_pgbouncer(host: Host, name: str, port: int, settings: dict[str, Any]) 
         "listen_port": 6432,
         "unix_socket_dir": "",
         "auth_type": "any",
-        "pool_mode": "transaction",
     }
     target = "host=%s port=%d user=postgres password=%s" % (name, port, PASSWORD)
     text = "[databases]\npostgres = %s\n[pgbouncer]\n" % target

@@ -32,7 +32,8 @@ dnsmasq -C %s/site/dnsmasq.conf
 """
 # This program brings its own libraries, in its own directory.
 OTHER_PGBOUNCER = os.environ.get("PGBOUNCER")
-PGBOUNCER = f"""echo '"postgres" "PASSWORD"' >/etc/pgbouncer/userlist.txt
+PGBOUNCER = f"""echo '"ADMIN" "PASSWORD"' >/etc/pgbouncer/userlist.txt
+cat site/hosts/app-21/pgbouncer-users.txt >>/etc/pgbouncer/userlist.txt
 install -m 0644 site/hosts/app-21/pgbouncer.ini /etc/pgbouncer/
 {OTHER_PGBOUNCER or f"LD_PRELOAD={CONDA}/lib/libcares.so.2 pgbouncer"} \
     -u postgres /etc/pgbouncer/pgbouncer.ini >pgbouncer.log 2>&1 &
@@ -55,6 +56,10 @@ class MaintainedHost(GuideHost):
         for script in pathlib.Path(ROOT, "docs", "how-to").glob("cutover-*.sh"):
             shutil.copy(script, self.directory)
 
+    def shop(self, query):
+        """Like sql(), in the application's database."""
+        return self.attempt("psql -h 127.0.0.1 -d shop -qAt", stdin=query).stdout.strip()
+
     def mounts(self):
         return super().mounts() | self.owner.programs
 
@@ -70,9 +75,15 @@ class MaintainedSite(GuideSite):
     def __init__(self, programs):
         super().__init__()
         self.programs, self.scope, self.commits = programs, "patroni", []
+        self.disconnects = 0
 
     def pgbouncer(self, command):
-        self.app.run(guide("applications", "pause", ADMIN="postgres", PAUSE=command))
+        """Each of the commands that ends the application's session causes one error."""
+        if command == "PAUSE":
+            assert self.app.run(guide("applications", "pause")) == "PAUSE\n"
+        else:
+            self.app.run(guide("applications", "resume", RESUME=command))
+        self.disconnects += command != "RESUME"
 
     def edit_description(self, pattern, replacement):
         path = self.app.directory / "site/description.hcl"
@@ -135,11 +146,13 @@ class MaintainedSite(GuideSite):
     @contextlib.contextmanager
     def procedure(self, name, errors=False, others=()):
         """Writes during the block. Fails if a row is lost, if the status is not OK afterwards, or
-        if an insert fails unless `errors` is set. `others` are the further clusters at the end."""
+        if an insert fails other than through a pause or reload of PgBouncer, unless `errors` is
+        set. `others` are the further clusters at the end."""
 
         def connect():
-            return database.connect(self.app.host, "127.0.0.1", port=6432, **LOGIN)
+            return database.connect(self.app.host, "127.0.0.1", port=6432, user="shop", **LOGIN)
 
+        self.disconnects = 0
         members = [types.SimpleNamespace(address="0.0.0.0")]
         with database.Inserter(members, connect, pause=lambda: 0.1, commits=self.commits) as writer:
             began = time.monotonic()
@@ -147,9 +160,9 @@ class MaintainedSite(GuideSite):
             writer.wait_progress()
             self.wait_ok(*others)
             print("%s: the longest pause was %.1f s" % (name, writer.longest_gap(began)))
-        stored = set(map(int, self.primary().sql("SELECT n FROM t").split()))
+        stored = set(map(int, self.primary().shop("SELECT n FROM t").split()))
         assert [commit.number for commit in self.commits if commit.number not in stored] == []
-        assert errors or writer.errors == 0
+        assert errors or writer.errors <= self.disconnects
 
 
 @contextlib.contextmanager
@@ -162,11 +175,14 @@ def running_site():
         with MaintainedSite(programs) as site:
             site.deploy()
             primary = site.wait_primary()
-            primary.sql("CREATE TABLE t (writer text, n int, id serial PRIMARY KEY)")
+            site.create_roles(primary)
+            primary.shop(
+                "SET ROLE shop; CREATE TABLE t (writer text, n int, id serial PRIMARY KEY)"
+            )
             site.app.run(
                 "mkdir -p site/local; cat >site/local/pgbouncer.ini\n"
                 "proconsul site generate\n" + RESOLVER % site.app.directory + PGBOUNCER,
-                stdin="admin_users = postgres\nquery_wait_timeout = 0\n",
+                stdin="admin_users = ADMIN\nquery_wait_timeout = 0\nclient_login_timeout = 0\n",
             )
             wait_for("PgBouncer", lambda: site.app.attempt(TUTORIAL["primary"]).returncode == 0, 60)
             if not OTHER_PGBOUNCER:
@@ -231,7 +247,7 @@ def create_an_alias(site):
         site.edit_description(r'(cluster "patroni" {)', r'\1\n  alias = "shop"')
         site.app.run("install -m 0644 site/hosts/app-21/pgbouncer.ini /etc/pgbouncer/")
         site.pgbouncer("RELOAD")
-    assert ALIAS in site.app.run("psql -h 127.0.0.1 -p 6432 -c 'SHOW DATABASES' pgbouncer")
+    assert ALIAS in site.app.run("psql -h 127.0.0.1 -p 6432 -U ADMIN -c 'SHOW DATABASES' pgbouncer")
 
 
 def fail_over_behind_the_alias(site):
@@ -321,11 +337,13 @@ def prepare_the_old_cluster(site):
 
 
 def assert_fenced(site, member):
-    """The tutorial's application is Patroni's superuser. `admin` is another superuser."""
+    """An application may log in as Patroni's superuser. `admin` is another superuser."""
+    with pytest.raises(database.psycopg2.OperationalError, match="pg_hba.conf rejects"):
+        database.connect(site.app.host, member.address, user="shop", **LOGIN)
     for host, user in (site.app, "postgres"), (member, "admin"):
         with pytest.raises(database.psycopg2.OperationalError, match="pg_hba.conf rejects"):
             database.connect(host.host, member.address, user=user, dbname="postgres", **LOGIN)
-    assert "read-only" in member.attempt("psql -h 127.0.0.1 -c 'DELETE FROM t'").stderr
+    assert "read-only" in member.attempt("psql -h 127.0.0.1 -d shop -c 'DELETE FROM t'").stderr
 
 
 def fail_over_behind_the_fence(site):
@@ -350,6 +368,7 @@ def move_to_a_new_cluster(site):
     green, blue = add_cluster(site, "green", "db-14"), site.primary()
     green.run("systemctl start patroni")
     prepare_the_old_cluster(site)
+    site.create_roles(green, "green")
     for host in (blue, green):
         assert host.sql("CREATE ROLE admin LOGIN SUPERUSER PASSWORD $$PASSWORD$$") == "CREATE ROLE"
 
@@ -363,6 +382,7 @@ def move_to_a_new_cluster(site):
         writer.wait_progress()
         run("unsubscribe")
     start_over(site, green, "green")
+    site.create_roles(green, "green")
     assert green.sql("CREATE ROLE admin LOGIN SUPERUSER PASSWORD $$PASSWORD$$") == "CREATE ROLE"
 
     with site.procedure("Move to a new cluster") as writer:
@@ -395,7 +415,7 @@ def start_over(site, host, scope):
     host.run("systemctl stop patroni; rm -r /var/lib/postgresql/" + scope)
     delete_keys(host, scope)
     host.run("systemctl start patroni")
-    assert site.primary(scope).sql("SELECT to_regclass($$t$$) IS NULL") == "t"
+    assert site.primary(scope).sql("SELECT to_regrole($$shop$$) IS NULL") == "t"
     site.wait_ok(scope)
 
 
@@ -417,7 +437,7 @@ def make_a_staging_copy_and_start_over(site):
         host.run(TOOLS + block("copy") + "systemctl start patroni")
         assert site.primary("staging") is host
         site.wait_ok("staging")
-        assert host.sql("DELETE FROM t").splitlines()[-1] != "DELETE 0"
+        assert host.shop("DELETE FROM t RETURNING n")
 
         start_over(site, host, "staging")
         remove_a_cluster(site, "staging", [host])

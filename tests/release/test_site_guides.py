@@ -60,38 +60,45 @@ def test_reboot_the_host_of_the_primary(site):
         wait_status(r"(?s): OK.*%s \d.* 1 may fail" % host.name)
 
 
-def test_a_paused_pgbouncer_hides_a_switchover(site):
+def test_a_pause_hides_a_switchover_from_clients_with_transaction_pooling(site):
     app, old = site.app, site.wait_primary()
-    pause = "PGPASSWORD=PASSWORD " + guide("applications", "pause", ADMIN="postgres")
+    login = "PGPASSWORD=$(cat site/roles/patroni/shop.password) "
+
+    def console(block):
+        return app.run("export PGPASSWORD=console\n" + guide("applications", block))
 
     def wait_writes(primary):
         def written():
             assert "error" not in (log := (app.directory / "pgbench.log").read_text()), log
-            return primary.sql("SELECT 1 FROM writes WHERE host = $$%s$$ LIMIT 1" % primary.address)
+            query = "SELECT 1 FROM writes WHERE host = $$%s$$ LIMIT 1" % primary.address
+            return primary.run("su - postgres -c 'psql -At shop'", stdin=query)
 
         wait_for("writes on " + primary.name, written, 60)
 
-    old.sql("CREATE TABLE writes (host inet)")
+    site.create_roles(old)
     app.run(
-        """mkdir -p site/local; echo 'admin_users = postgres' >site/local/pgbouncer.ini
+        """mkdir -p site/local; echo 'admin_users = ADMIN' >site/local/pgbouncer.ini
+        sed -i 's/pool_mode = "session"/pool_mode = "transaction"/' site/description.hcl
         proconsul site generate
-        install -m 0644 site/hosts/app-21/pgbouncer.ini /etc/pgbouncer/
-        echo '"postgres" "PASSWORD"' >/etc/pgbouncer/userlist.txt
+        echo '"ADMIN" "console"' >/etc/pgbouncer/userlist.txt
         rm -f /etc/resolv.conf; echo 'nameserver 127.0.0.1' >/etc/resolv.conf
         dnsmasq -C site/hosts/app-21/dnsmasq.conf
-        pgbouncer -u postgres /etc/pgbouncer/pgbouncer.ini >pgbouncer.log 2>&1 &"""
+        cd site/hosts/app-21
+        """
+        + guide("applications", "pgbouncer")
     )
     wait_for("PgBouncer", lambda: app.attempt(TUTORIAL["primary"]).returncode == 0, 60)
+    app.run(login + "psql -h 127.0.0.1 -p 6432 -U shop -c 'CREATE TABLE writes (host inet)'")
     # A client of pgbench reports any error, and does not reconnect.
     writer = app.run(
-        """echo 'INSERT INTO writes SELECT inet_server_addr()' | PGPASSWORD=PASSWORD pgbench \
-            -h 127.0.0.1 -p 6432 -U postgres -n -f - -c 4 -R 20 -T 600 postgres >pgbench.log 2>&1 &
+        f"""echo 'INSERT INTO writes SELECT inet_server_addr()' | {login} pgbench \
+            -h 127.0.0.1 -p 6432 -U shop -n -f - -c 4 -R 20 -T 600 shop >pgbench.log 2>&1 &
         touch pgbench.log; echo $!"""
     )
     wait_writes(old)
-    app.run(pause)
+    assert console("pause") == "PAUSE\n"
     assert "Successfully switched over" in old.run(TUTORIAL["switchover"])
-    app.run(pause.replace("PAUSE", "RESUME"))
+    console("resume")
     wait_writes(site.wait_successor(old))
     app.run("kill " + writer)
 

@@ -33,9 +33,10 @@ static const struct attribute {
     {"cluster", "rest_port", JSON_INTEGER, "8008"},
     {"cluster", "early_failover", JSON_INTEGER, "15"},
     {"cluster", "networks", JSON_ARRAY, "[\"10.0.5.0/24\"]"},
+    {"cluster", "max_connections", JSON_INTEGER, "200"},
     /* site_choices.c has a row for each of these. */
     {"cluster", "pool_mode", JSON_STRING, "session"},
-    {"cluster", "max_connections", JSON_INTEGER, "200"},
+    {"cluster", "generate_roles", JSON_TRUE, "true"},
     {"cluster", "tls", JSON_STRING, "required"},
     {"cluster", "pg_hba", JSON_STRING, "dynamic"},
     {"cluster", "admit", JSON_STRING, "named"},

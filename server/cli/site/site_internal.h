@@ -54,6 +54,7 @@ struct site {
     json_t *existing;  /* Its keys are the scopes for which an earlier command has written files. */
     json_t *members;   /* "SCOPE/HOST" -> the settings in that host's config-SCOPE.yml */
     json_t *local;     /* file name -> content, or Patroni's parsed settings, for `local` */
+    json_t *pgbouncer; /* name -> text, for the local settings of [pgbouncer]; may be NULL */
     json_t *checksums; /* file name -> checksum of what was generated last time */
     json_t *files;     /* file name -> generated content */
     json_t *extras;    /* file name -> content, for files that are written but not tracked */
@@ -246,12 +247,33 @@ bool site_add_patroni_config(struct site *site, const char *scope, const char *n
 
 /* --- site_pgbouncer.c --- */
 
-/* The section [pgbouncer] of PgBouncer's configuration. */
-extern const char site_pgbouncer_settings[];
-/* Checks the content of local/pgbouncer.ini, and adds it to site->local. */
-bool site_take_pgbouncer(struct site *site, const char *name, json_t *content);
 /* Adds the files for PgBouncer on the application host `name` to site->files. */
 void site_add_pgbouncer(struct site *site, const char *name);
+/* Returns true if two clusters are the same, or have the same alias. */
+bool site_share_applications(const json_t *cluster, const json_t *other);
+/* Gives each new cluster a max_connections that suffices for its application hosts. Fails for a
+ * value that PostgreSQL would not get. It needs the local settings. */
+bool site_connections_complete(struct site *site);
+/* Adds the cluster's max_connections to a member's settings. */
+void site_add_max_connections(struct site *site, const struct site_member *member);
+/* Notes each cluster whose connections the pools can use up. It needs the members' settings. */
+void site_connections_check(struct site *site);
+
+/* --- site_pgbouncer_local.c --- */
+
+/* Checks the untrusted text of local/pgbouncer.ini, and fills site->pgbouncer. Notes what depends
+ * on PgBouncer's version. An error begins with `path`. */
+bool site_pgbouncer_parse(struct site *site, const char *path, struct slice text);
+/* Calls site_pgbouncer_parse, and adds the file to site->local. */
+bool site_take_pgbouncer(struct site *site, const char *name, json_t *content);
+
+/* --- site_roles.c --- */
+
+/* Returns the generate_roles of a new cluster as a new reference, or NULL if it gets none. */
+json_t *site_safe_roles(struct site *site, const char *scope);
+/* Issues the passwords of the applications' roles, and adds their files to site->files. Fails for a
+ * password that is lost or unusable. */
+bool site_add_roles(struct site *site);
 
 /* --- site_yaml.c --- */
 

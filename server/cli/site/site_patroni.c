@@ -139,6 +139,7 @@ static void add_basics(struct site *site, const struct site_member *member, cons
 static void add_generated(struct site *site, const struct site_member *member, const char *token)
 {
     add_basics(site, member, token);
+    site_add_max_connections(site, member);
 }
 
 /* --- access to PostgreSQL --- */

@@ -1,6 +1,21 @@
-/* Composes the configuration of PgBouncer for the application hosts. */
+/* Composes the configuration of PgBouncer for the application hosts, and fits their pools into
+ * PostgreSQL's max_connections. */
 
+#include <inttypes.h>
+#include <limits.h>
+
+#include "kv/util/decimal.h"
 #include "server/cli/site/site_internal.h"
+
+enum {
+    POOL_SIZE = 20,                   /* PgBouncer's default_pool_size */
+    POSTGRESQL_MAX_CONNECTIONS = 100, /* the default of PostgreSQL and Patroni */
+    /* What the pools must leave to Patroni, administrators and direct clients. */
+    RESERVED_CONNECTIONS = 20,
+    /* Patroni ignores a lower value, and PostgreSQL does not start with a higher one. */
+    MAX_CONNECTIONS_MIN = 25,
+    MAX_CONNECTIONS_MAX = 262143,
+};
 
 /* Returns the service through which applications reach a cluster. With Citus, the service that
  * Patroni registers also leads to the workers. */
@@ -12,20 +27,27 @@ static const char *application_service(struct site *site, const char *scope)
     return site_service_of(site, scope);
 }
 
-const char site_pgbouncer_settings[] =
+static const char login_settings[] =
     "[pgbouncer]\n"
     "listen_addr = 127.0.0.1\n"
     "; The directory that PgBouncer's user may write to differs between distributions.\n"
     "unix_socket_dir =\n"
     "auth_type = scram-sha-256\n"
     "auth_file = /etc/pgbouncer/userlist.txt\n"
-    "pool_mode = transaction\n"
     "; Without this setting, PgBouncer refuses the logins of pgjdbc 42.5 and lib/pq 1.10.\n"
-    "ignore_startup_parameters = extra_float_digits\n"
+    "ignore_startup_parameters = extra_float_digits\n";
+
+static const char session_settings[] =
+    "pool_mode = session\n"
+    "; A client that finds its pool full gets an error after this many seconds.\n"
+    "query_wait_timeout = 15\n";
+
+static const char failover_settings[] =
     "; Without the settings below, PgBouncer can use a former primary for up to an hour.\n"
     "dns_max_ttl = 0\n"
     "dns_nxdomain_ttl = 0\n"
     "dns_zone_check_period = 0.1\n"
+    "server_fast_close = 1\n"
     "server_lifetime = 60\n"
     "server_login_retry = 0.1\n"
     "server_connect_timeout = 2\n"
@@ -52,9 +74,30 @@ static const char *primary_name(struct site *site, const char *scope)
     return site_format(site, "master.%s.service.consul", service);
 }
 
+static bool pools_sessions(const json_t *cluster)
+{
+    return site_chooses(cluster, "pool_mode", "session");
+}
+
+/* Returns true if all clusters that the host uses have session pooling. */
+static bool pools_only_sessions(const struct site *site, const json_t *host)
+{
+    const char *scope;
+
+    for (size_t i = 0; (scope = site_item(host, "uses", i)) != NULL; i++) {
+        if (!pools_sessions(json_object_get(site->clusters, scope))) {
+            return false;
+        }
+    }
+    return true;
+}
+
 /* There is no entry `*`, because it would lead the databases of all other clusters into one. */
 static void put_pgbouncer(struct buffer *out, struct site *site, const json_t *host)
 {
+    const bool sessions = pools_only_sessions(site, host);
+    /* A database's own mode would override a local setting. */
+    const bool mixed = !sessions && json_object_get(site->pgbouncer, "pool_mode") == NULL;
     const char *scope, *item;
 
     buffer_append_text(out, SITE_GENERATED "[databases]\n");
@@ -65,11 +108,13 @@ static void put_pgbouncer(struct buffer *out, struct site *site, const json_t *h
         for (size_t k = 0; port != 0 && (item = site_item(cluster, "databases", k)) != NULL; k++) {
             const char *equals = strchr(item, '=');
 
-            buffer_printf(out, "%s = host=%s port=%d dbname=%s\n", site_database_name(site, item),
-                          primary_name(site, scope), port, equals != NULL ? equals + 1 : item);
+            buffer_printf(out, "%s = host=%s port=%d dbname=%s%s\n", site_database_name(site, item),
+                          primary_name(site, scope), port, equals != NULL ? equals + 1 : item,
+                          mixed && pools_sessions(cluster) ? " pool_mode=session" : "");
         }
     }
-    buffer_printf(out, "\n%s", site_pgbouncer_settings);
+    buffer_printf(out, "\n%s%s%s", login_settings,
+                  sessions ? session_settings : "pool_mode = transaction\n", failover_settings);
 }
 
 /* Appends the names of the primaries that an application host must be able to resolve. */
@@ -80,23 +125,6 @@ static void put_primary_names(struct buffer *out, struct site *site, const json_
     for (size_t i = 0; (scope = site_item(host, "uses", i)) != NULL; i++) {
         buffer_printf(out, "%s\n", primary_name(site, scope));
     }
-}
-
-/* At a second heading of its section, PgBouncer silently resets all earlier settings, including
- * those that keep it away from a former primary. */
-bool site_take_pgbouncer(struct site *site, const char *name, json_t *content)
-{
-    (void)json_object_set(site->local, name, content);
-    for (const char *line = json_string_value(content); line != NULL; line = strchr(line, '\n')) {
-        line += strspn(line, " \t\r\n");
-        if (slice_starts_with(slice_from_text(line), SLICE_LITERAL("[pgbouncer]"))) {
-            return site_error(site,
-                              "%s: delete the line [pgbouncer], after which PgBouncer would "
-                              "forget the generated settings",
-                              site_path(site, name));
-        }
-    }
-    return true;
 }
 
 void site_add_pgbouncer(struct site *site, const char *name)
@@ -113,4 +141,111 @@ void site_add_pgbouncer(struct site *site, const char *name)
     put_primary_names(&text, site, host);
     (void)json_object_set(site->files, site_format(site, "hosts/%s/primary-names", name),
                           site_keep_buffer(site, &text));
+}
+
+/* --- PostgreSQL's connections --- */
+
+bool site_share_applications(const json_t *cluster, const json_t *other)
+{
+    return cluster == other ||
+           json_equal(json_object_get(cluster, "alias"), json_object_get(other, "alias"));
+}
+
+/* Returns a number that is written with or without quotes, or `otherwise` for anything else. */
+static uint64_t number_or(const json_t *value, uint64_t otherwise)
+{
+    uint64_t number;
+
+    if (json_is_integer(value)) {
+        return (uint64_t)json_integer_value(value);
+    }
+    return decimal_parse(json_slice(value), INT_MAX, &number) ? number : otherwise;
+}
+
+/* Returns the connections that all PgBouncers can open to a cluster, with one role for each
+ * database. The hosts of an alias count for each of its clusters, to which they may move. */
+static uint64_t pooled_connections(const struct site *site, const json_t *cluster)
+{
+    const uint64_t size =
+        number_or(json_object_get(site->pgbouncer, "default_pool_size"), POOL_SIZE) +
+        number_or(json_object_get(site->pgbouncer, "reserve_pool_size"), 0);
+    const char *name, *scope;
+    uint64_t pools = 0;
+    json_t *host;
+
+    json_object_foreach(site->hosts, name, host)
+    {
+        for (size_t i = 0; (scope = site_item(host, "uses", i)) != NULL; i++) {
+            const json_t *used = json_object_get(site->clusters, scope);
+
+            if (site_share_applications(cluster, used)) {
+                pools += json_array_size(json_object_get(used, "databases"));
+            }
+        }
+    }
+    return pools * size;
+}
+
+/* A change needs a restart of PostgreSQL, so this leaves room for further hosts. */
+static uint64_t ample_connections(const struct site *site, const json_t *cluster)
+{
+    return pooled_connections(site, cluster) + POSTGRESQL_MAX_CONNECTIONS;
+}
+
+bool site_connections_complete(struct site *site)
+{
+    const char *scope;
+    json_t *cluster;
+
+    json_object_foreach(site->clusters, scope, cluster)
+    {
+        if (site_is_new(site, scope) && site_configures_patroni(cluster) &&
+            json_object_get(cluster, "max_connections") == NULL) {
+            (void)json_object_set_new(cluster, "max_connections",
+                                      json_integer((json_int_t)ample_connections(site, cluster)));
+        }
+        const json_int_t limit = site_number(cluster, "max_connections", MAX_CONNECTIONS_MIN);
+
+        if (limit < MAX_CONNECTIONS_MIN || limit > MAX_CONNECTIONS_MAX) {
+            return site_error_at(site, cluster, "max_connections",
+                                 "The max_connections of %s must be between %d and %d", scope,
+                                 MAX_CONNECTIONS_MIN, MAX_CONNECTIONS_MAX);
+        }
+    }
+    return true;
+}
+
+void site_add_max_connections(struct site *site, const struct site_member *member)
+{
+    /* This adds nothing without the attribute. */
+    (void)json_object_set(
+        site_section(site, member->settings, "bootstrap.dcs.postgresql.parameters"),
+        "max_connections", json_object_get(member->cluster, "max_connections"));
+}
+
+void site_connections_check(struct site *site)
+{
+    const char *scope;
+    json_t *cluster;
+
+    json_object_foreach(site->clusters, scope, cluster)
+    {
+        const char *first = site_item(cluster, "hosts", 0);
+        const json_t *merged = first == NULL ? NULL : site_member_settings(site, scope, first);
+        const uint64_t pooled = pooled_connections(site, cluster);
+        const uint64_t limit = number_or(
+            site_lookup(merged, "bootstrap.dcs.postgresql.parameters.max_connections"),
+            number_or(json_object_get(cluster, "max_connections"), POSTGRESQL_MAX_CONNECTIONS));
+
+        if (pooled > 0 && pooled + RESERVED_CONNECTIONS > limit) {
+            site_note(site,
+                      site_format(site,
+                                  "The application hosts can open %" PRIu64 " connections to %s, "
+                                  "and others need %d. By the site's files, its max_connections is "
+                                  "only %" PRIu64 ". Raise it to %" PRIu64 ", as "
+                                  "docs/how-to/applications.md#size-the-pools describes.",
+                                  pooled, scope, RESERVED_CONNECTIONS, limit,
+                                  ample_connections(site, cluster)));
+        }
+    }
 }

@@ -21,6 +21,7 @@ static const struct effect file_effects[] = {
     {"patroni-*", "update Patroni's settings and reload it"},
     {"config-*.yml", "update Patroni's settings and reload it"},
     {"pgbouncer.ini", "reload PgBouncer"},
+    {"pgbouncer-users.txt", "append the users to userlist.txt, and reload PgBouncer"},
     {"pgbouncer-dns.conf", "run `systemctl daemon-reload` and restart PgBouncer"},
     {"dnsmasq.conf", "restart dnsmasq"},
 };

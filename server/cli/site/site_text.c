@@ -451,7 +451,8 @@ bool site_generate(struct site *site)
 
     site_complete_new_members(site);
     site_choices_complete(site);
-    if (!site_validate(site) || !site_secrets_update(site) || !site_local_read(site)) {
+    if (!site_validate(site) || !site_secrets_update(site) || !site_local_read(site) ||
+        !site_connections_complete(site)) {
         return false;
     }
     site->files = site_keep(site, json_object());
@@ -480,5 +481,6 @@ bool site_generate(struct site *site)
             return false;
         }
     }
-    return true;
+    site_connections_check(site);
+    return site_add_roles(site);
 }

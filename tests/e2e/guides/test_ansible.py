@@ -16,7 +16,7 @@ from harness.topics.ansible import (
     ManagedSite,
     changed_hosts,
 )
-from harness.topics.guides import TUTORIAL, guide
+from harness.topics.guides import POOLED_PRIMARY, guide
 from harness.topics.releases import each_release
 
 pytestmark = pytest.mark.deep
@@ -105,7 +105,7 @@ def test_add_a_second_cluster(site):
         site.command("add -replace app-21 -app app-21 -uses billing")
         site.play()
         new.run("systemctl start patroni")
-        query = TUTORIAL["primary"].strip() + " billing"
+        query = POOLED_PRIMARY + "billing"
         wait_for("billing", lambda: new.address in site.app.attempt(query).stdout, 180)
         assert site.starts() == before
 

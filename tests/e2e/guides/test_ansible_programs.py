@@ -13,7 +13,7 @@ from harness import ROOT, run_program, systemd, wait_for
 from harness.network import SUBNET, inside, ip
 from harness.sandbox import online
 from harness.topics.ansible import FILES_ONLY, ManagedSite, changed_hosts
-from harness.topics.guides import TUTORIAL, guide
+from harness.topics.guides import POOLED_PRIMARY, USERLIST, guide
 from harness.topics.name_server import name_server
 
 pytestmark = pytest.mark.deep
@@ -126,9 +126,7 @@ def create_site(tmp_path_factory):
         for host in (plain, resolved):
             shutil.copytree(packages, host.directory / "packages")
         resolved.run(START_RESOLVED)
-        resolved.host.path("/etc/pgbouncer/userlist.txt").write_text(
-            TUTORIAL["/etc/pgbouncer/userlist.txt"]
-        )
+        resolved.host.path("/etc/pgbouncer/userlist.txt").write_text(USERLIST)
         plain.run("dpkg-deb -x packages/isc-dhcp-client_*.deb dhclient")
         plain.run("mkdir -p /etc/dhcp/dhclient-enter-hooks.d")
         plain.host.path("/etc/resolv.conf").write_text(RESOLV_CONF)
@@ -168,7 +166,7 @@ def test_the_host_resolves_the_primary_and_keeps_its_upstream_server(site, name)
     host, primary = site.named[name], site.wait_primary()
     assert resolve(host, PRIMARY) == [primary.address]
     assert resolve(host, "wiki") == [WIKI]
-    query = TUTORIAL["primary"].strip() + " shop"
+    query = POOLED_PRIMARY + "shop"
     wait_for("PgBouncer", lambda: primary.address in host.attempt(query).stdout, 60)
     assert not [query for query in site.queries if query.endswith(".consul")]
 

@@ -81,7 +81,7 @@ class Clusters:
         script += "".join(guide[name] for name in names)
         script = script.replace("master.patroni.service.consul", OLD)
         script = script.replace("master.green.service.consul", NEW)
-        script = script.replace("PGDATABASE=postgres\n", "PGDATABASE=%s\n" % database)
+        script = script.replace("PGDATABASE=shop\n", "PGDATABASE=%s\n" % database)
         script = script.replace("/usr/share/doc/proconsul/docs/how-to", self.directory)
         for path in pathlib.Path(ROOT, "docs", "how-to").glob("cutover-*.sh"):
             text = path.read_text(encoding="utf-8").replace("+ 30))", "+ %d))" % seconds)

@@ -66,6 +66,7 @@ EXAMPLE = "The example"
 PROGRAMS = DRIVERS | {EXAMPLE: ("with_example.py", [sys.executable, "with_example.py"])}
 DIRECT, POOLED = "directly", "via PgBouncer"
 HEADINGS = {DIRECT: "### Settings for direct connections", POOLED: "### Settings behind PgBouncer"}
+TRANSACTION_POOLING = "### Transaction pooling"
 # The first pool has more writers than connections. The last has only transactions, because a single
 # statement can make a driver close a connection that a transaction has left in a bad state.
 POOLS, POOL_SIZE, WRITERS, STATEMENT_WRITERS = 3, 2, 7, 2
@@ -100,10 +101,10 @@ COUNT_ATTEMPT = re.search(r'"""(.*)"""', BLOCKS["retry.py"], re.S)[1].replace("%
 # --- the page ---
 
 
-def read_rows(route):
+def read_rows(heading):
     """Returns the code spans in each driver's row, including those of a row that it refers to. Bold
     text begins a warning, which is not read."""
-    table = PAGE.partition(HEADINGS[route])[2].partition("\n#")[0]
+    table = PAGE.partition(heading)[2].partition("\n#")[0]
     rows = {}
     for driver, text in re.findall(r"^\| (\S+ [\d.]+) \|(.*)", table, re.M):
         rows[driver] = re.findall("`(.*?)`", text.partition("**")[0])
@@ -117,9 +118,9 @@ def is_setting(span):
     return bool(re.match(r"[-?\w.]+(=|: )", span))
 
 
-@pytest.mark.parametrize("route", HEADINGS)
-def test_the_page_lists_the_tested_drivers_and_calls(route):
-    rows = read_rows(route)
+@pytest.mark.parametrize("heading", [*HEADINGS.values(), TRANSACTION_POOLING])
+def test_the_page_lists_the_tested_drivers_and_calls(heading):
+    rows = read_rows(heading)
     assert rows.keys() == DRIVERS.keys()
     for driver, spans in rows.items():
         source = (SOURCES / DRIVERS[driver][0]).read_text(encoding="utf-8")
@@ -160,7 +161,7 @@ class Application:
         self.role = re.sub(r"\W", "_", self.name.lower())
         self.settings = settings
         if settings is None:
-            self.settings = list(filter(is_setting, read_rows(route)[driver]))
+            self.settings = list(filter(is_setting, read_rows(HEADINGS[route])[driver]))
         self.environment = {
             "PGHOST": REGISTERED,
             "PGPORT": 5432,
@@ -529,15 +530,18 @@ def start_lone_database(job):
 
 
 def share_a_connection(job):
-    """Returns the errors that each driver gets behind PgBouncer, on a healthy cluster. A driver's
-    writers share two connections to PostgreSQL, and get them in turn."""
+    """Returns the errors that each driver gets with transaction pooling, on a healthy cluster. A
+    driver's writers share two connections to PostgreSQL, and get them in turn."""
     site, database = start_lone_database(job)
     settings = "max_client_conn = 500\ndefault_pool_size = 2\nserver_round_robin = 1\n"
+    settings += "pool_mode = transaction\n"
     # Later releases track prepared statements by default, which would hide a wrong setting.
     version = run_program([os.environ.get("PGBOUNCER", "pgbouncer"), "--version"]).stdout
     if int(re.search(r"1\.(\d+)", version)[1]) >= 21:
         settings += "max_prepared_statements = 0\n"
     pooled = [one for one in GUIDE if one.route == POOLED]
+    for one in pooled:
+        one.settings += filter(is_setting, read_rows(TRANSACTION_POOLING)[one.driver])
     controls = [Application(driver, POOLED, "with defaults", []) for driver in PREPARING]
     start_applications(job, site, database, pooled + controls, settings)
     for one in pooled:
@@ -550,7 +554,7 @@ def share_a_connection(job):
     return {one.driver: [text for text in one.errors() if slow not in text] for one in pooled}
 
 
-def test_prepared_statements_fail_behind_pgbouncer_only_without_the_settings(job):
+def test_prepared_statements_fail_with_transaction_pooling_only_without_the_settings(job):
     assert launch(share_a_connection, job) == {driver: [] for driver in DRIVERS}
 
 

@@ -20,11 +20,13 @@ from harness.topics.site_files import succeed
 
 FILES = re.findall(r"```(?!sh )\w+ (\S+)", STEPS)
 VERSION = pathlib.Path(pg_bin()).parent.name
+FIRST_INSTALLATION = "configure_version 15 ''"
 
 # The loop runs outside the hosts. It has no PATH, so a misplaced quote cannot harm this system.
 REMOTE = r"""
 tools=$PATH PATH=/nonexistent
-ssh() { eval pid=\$pid_${1##*.}; PATH=$tools nsenter -at $pid sh -c "cd /root; $2"; }
+ssh() { eval pid=\$pid_${1##*.}; shift; PATH=$tools nsenter -at $pid sh -c "cd /root; $*"; }
+grep() { /bin/grep "$@"; }
 scp() {
     sources=
     while [ $# -gt 1 ]; do sources="$sources $1"; shift; done
@@ -50,7 +52,7 @@ def test_the_page_counts_its_commands_and_files_correctly():
     scripts = re.findall(r"```sh \S+\n(.*?)```", STEPS, re.S)
     assert STEPS.count("```") == 2 * (len(scripts) + len(FILES))
     commands = sum(map(count_commands, scripts))
-    assert commands <= 20 and len(FILES) <= 5
+    assert commands <= 30 and len(FILES) <= 5
     assert "write %d files and enter %d commands" % (len(FILES), commands) in PAGE
     assert "repeats %d of those" % count_commands(TUTORIAL["databases"]) in PAGE
 
@@ -60,7 +62,7 @@ def test_the_only_recipe_for_pgbouncer_is_the_generated_one(tmp_path):
     succeed(tmp_path, "create -server s=10.0.0.1 -database s -scope pg -dbname postgres -app a")
     generated = (tmp_path / "site/hosts/a/pgbouncer.ini").read_text()
     pages = "".join(page.read_text() for page in pathlib.Path(ROOT, "docs").rglob("*.md"))
-    ((databases, settings),) = re.findall(r"(?s)(\[databases\].*?)\[pgbouncer\]\n(.*?)```", pages)
+    ((databases, settings),) = re.findall(r"(?s)(\[databases\]\n.*?)\[pgbouncer\]\n(.*?)```", pages)
     assert databases in generated and generated.endswith("an hour.\n" + settings)
     # test_dns_faults.py runs the page's lines for the unit.
     (unit,) = re.findall(r"(?s)\[Service\]\nEnvironment=RES_OPTIONS.*?(?=```)", pages)
@@ -103,7 +105,7 @@ def boot(site, number, mounts=None):
         host,
         "rm -f /usr/sbin/policy-rc.d /etc/resolv.conf; touch /etc/resolv.conf\n"
         "install -d -o postgres /run/postgresql\n"
-        "test -d /etc/postgresql/15/main || pg_createcluster 15 main",
+        "rm -rf /etc/postgresql/* /var/lib/postgresql/*",
     )
     return host
 
@@ -142,16 +144,32 @@ def empty_site(image):
 def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
     databases, app = [boot(site, number) for number in (11, 12, 13)], boot(site, 21)
 
-    def run_with_ssh(name):
+    def run_with_ssh(script):
         pids = {"pid_" + db.address[-2:]: str(db.systemd.pid) for db in databases}
-        command = ["sh", "-ec", REMOTE + localize(TUTORIAL[name])]
-        run_program(command, env=systemd.ENV | pids, cwd=app.directory, check=True, timeout=600)
+        command, env = ["sh", "-ec", REMOTE + localize(script)], systemd.ENV | pids
+        return run_program(command, env=env, cwd=app.directory, check=True, timeout=600).stdout
+
+    def set_up_databases():
+        """The last host has a database at first, and the loop must leave it alone."""
+        taken = databases[-1]
+        run(taken, "pg_createcluster 15 main")
+        skipped = "Skipping db-13, which has /etc/postgresql/%s/main\n" % VERSION
+        assert run_with_ssh(TUTORIAL["databases"]).endswith(skipped)
+        run(taken, "test -e /var/lib/postgresql/15/main/PG_VERSION; test ! -e db-13")
+        run(taken, "pg_dropcluster 15 main")
+        run_with_ssh(TUTORIAL["databases"].replace("db-11=10.0.0.11 db-12=10.0.0.12 ", ""))
+        # The hosts had PostgreSQL's package already, so this repeats its first installation.
+        run(taken, ". /usr/share/postgresql-common/maintscripts-functions; " + FIRST_INSTALLATION)
+        assert run(taken, "pg_lsclusters -h") == ""
+
+    def create_roles():
+        (lookup,) = re.findall(r"\$\((.*)\)", TUTORIAL["roles"])
+        address = wait_output(app, lookup, r"^[\d.]+$")[0]
+        run_with_ssh(TUTORIAL["roles"].replace("$(%s)" % lookup, address))
 
     def wait_primary(old=None):
         others = {host.address: host for host in databases if host is not old}
-        primary = others[
-            wait_output(app, fill(TUTORIAL["primary"]), r"^(%s)\|" % "|".join(others))[1]
-        ]
+        primary = others[wait_output(app, TUTORIAL["primary"], r"^(%s)\|" % "|".join(others))[1]]
         for name in ("direct", "pooled"):
             wait_output(app, "tail -n 1 %s.log" % name, "wrote on " + primary.address)
         replicas = "".join(host.address + "\n" for host in databases if host is not primary)
@@ -160,21 +178,23 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
 
     def fill(text):
         """Replaces the placeholder as the page says."""
-        file = app.path("/root/site/postgres-patroni.password")
+        file = app.path("/root/site/roles/patroni/shop.password")
         return re.sub(r"\bPASSWORD\b", lambda _: file.read_text().strip(), text)
 
     run(app, "cp /opt/proconsul_*.deb .")
     for name in re.findall(r"```\w+ (\S+)", STEPS[: STEPS.index("\n## 4. ")]):
         if name in FILES:
-            write(app, name, fill(TUTORIAL[name]))
+            write(app, name, TUTORIAL[name])
         elif name == "databases":
-            run_with_ssh(name)
+            set_up_databases()
+        elif name == "roles":
+            create_roles()
         else:
             run(app, TUTORIAL[name])
 
     # The second writer has no timeouts of its own, so only PgBouncer can free it from a dead host.
     writer = blocks("how-to/applications.md")["application.py"]
-    pool = '"host=127.0.0.1 port=6432 user=postgres password=PASSWORD"'
+    pool = '"host=127.0.0.1 port=6432 user=shop password=PASSWORD"'
     write(app, "direct.py", fill(writer))
     write(app, "pooled.py", re.sub('(?s)""".*"""', fill(pool), writer))
     run(app, "for name in direct pooled; do python3 $name.py >$name.log 2>&1 & done")
@@ -197,8 +217,6 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
 def test_patronis_settings_are_valid_and_work_with_debians_template(site):
     with recent_patroni() as modules:
         host = boot(site, 11, {modules: "/opt/patroni"})
-        # The template takes the port after those of all clusters, whatever their version.
-        run(host, "rm -r /etc/postgresql/*")
         run(
             host,
             "dpkg -i /opt/proconsul_*.deb; ip route add default dev eth0\n"

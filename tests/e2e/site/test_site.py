@@ -23,7 +23,7 @@ def test_each_host_gets_only_its_own_secrets(tmp_path):
     hosts = tmp_path / "site" / "hosts"
     common = {"site.hcl", "host.hcl", "ca.pem", "token-ids"}
     pooling = {"pgbouncer.ini", "pgbouncer-dns.conf", "dnsmasq.conf", "primary-names"}
-    assert set(tree(hosts / "app1")) == common | pooling
+    assert set(tree(hosts / "app1")) == common | pooling | {"pgbouncer-users.txt"}
     assert (hosts / "app1" / "primary-names").read_text() == "master.main.service.consul\n"
     assert set(tree(hosts / "db1")) == common | {"patroni-main.yml"}
     # The generated section must not replace the one of a file to which it is appended.

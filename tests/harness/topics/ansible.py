@@ -18,7 +18,7 @@ from harness.agent import PATIENT
 from harness.network import SUBNET
 from harness.process import Process, run_program
 from harness.sources import BINARY, ROOT
-from harness.topics.guides import TUTORIAL, GuideHost, GuideSite, guide
+from harness.topics.guides import TUTORIAL, USERLIST, GuideHost, GuideSite, guide
 from harness.topics.images import build_image
 
 CREATE = (
@@ -216,8 +216,8 @@ class ManagedSite(GuideSite):
         self.write("local/servers.hcl", SERVERS)
         for host in self.of("db"):
             self.write("local/hosts/%s.hcl" % host.name, guide("applications", "db-replica.hcl"))
-        for path in ("/etc/resolv.conf", "/etc/pgbouncer/userlist.txt"):
-            self.app.host.path(path).write_text(TUTORIAL[path])
+        self.app.host.path("/etc/resolv.conf").write_text(TUTORIAL["/etc/resolv.conf"])
+        self.app.host.path("/etc/pgbouncer/userlist.txt").write_text(USERLIST)
 
     def start_patroni(self) -> None:
         for host in self.of("db"):

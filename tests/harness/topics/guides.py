@@ -39,6 +39,11 @@ DEMOTED = "demoting self because DCS is not accessible and I was a leader"
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "
 APT_GET = '#!/bin/sh\nexec install "$2" /usr/bin/proconsul\n'
 LOGIN = {"password": "PASSWORD", "connect_timeout": 0}
+# A test that needs the superuser behind PgBouncer lists it itself, and adds the database's name.
+USERLIST = '"postgres" "PASSWORD"\n'
+POOLED_PRIMARY = "PGPASSWORD=PASSWORD psql -h 127.0.0.1 -p 6432 -U postgres -Atc '%s' " % (
+    "SELECT inet_server_addr(), txid_current()"
+)
 # These guides put no token into the environment, so their commands must work without one.
 TOKENLESS_PAGES = ("certificates", "deploy", "monitoring")
 tokenless_blocks: set[str] = set()
@@ -450,6 +455,11 @@ class GuideSite:
         """Gives the clusters the password that the guides' commands show."""
         give_passwords(self.app.directory / "site", "PASSWORD")
         self.app.run("proconsul site generate")
+
+    def create_roles(self, primary: GuideHost, scope: str = "patroni") -> None:
+        script = (self.app.directory / "site/roles" / scope / "create.sql").read_text()
+        command = guide("applications", "roles", PORT="5432").split("'")[1]
+        primary.run(command, stdin=script)
 
     def define_replica_service(self, host: GuideHost) -> None:
         host.configure("db-replica.hcl", guide("applications", "db-replica.hcl"))

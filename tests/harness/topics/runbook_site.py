@@ -33,7 +33,8 @@ PSQL = "PGPASSWORD=PASSWORD timeout 8 %s/psql -XqAt -U postgres" % pg_bin()
 
 APPLICATION = f"""
 while sleep 2; do
-    {PSQL} -h 127.0.0.1 -p 6432 -c "INSERT INTO orders DEFAULT VALUES RETURNING 'wrote ' || id"
+    {PSQL} -h 127.0.0.1 -p 6432 shop \\
+        -c "INSERT INTO orders DEFAULT VALUES RETURNING 'wrote ' || id"
     [ $? != 124 ] || echo "the write has timed out"
 done >>/var/log/application.log 2>&1
 """
@@ -45,7 +46,7 @@ mount -t tmpfs -o size=1g,mode=755 var /var/lib
 mkdir -p /var/lib/postgresql /etc/proconsul.d /etc/dnsmasq.d
 mount -t tmpfs -o mode=755 postgresql /var/lib/postgresql
 install -d -o postgres /var/lib/postgresql /run/postgresql
-echo '*:*:*:postgres:PASSWORD' | install -m 0600 /dev/stdin /root/.pgpass
+echo '*:*:*:*:PASSWORD' | install -m 0600 /dev/stdin /root/.pgpass
 systemctl daemon-reload
 systemctl start systemd-journald
 systemctl start copy-log ssh
@@ -221,7 +222,7 @@ class RunbookSite:
             self.settings = yaml.safe_load(text)["bootstrap"]["dcs"]
             script += "cat >/etc/patroni/config.yml\n"
         else:
-            text = TUTORIAL["/etc/pgbouncer/userlist.txt"]
+            text = '"postgres" "PASSWORD"\n"shop" "PASSWORD"\n'
             script += "cat >/etc/pgbouncer/userlist.txt; cp pgbouncer.ini /etc/pgbouncer\n"
             script += "cp dnsmasq.conf /etc/dnsmasq.d/proconsul\n"
             script += "systemctl start dnsmasq pgbouncer\n"
@@ -235,6 +236,8 @@ class RunbookSite:
             create = TUTORIAL["create"][TUTORIAL["create"].index("proconsul site") :]
             cluster = "-scope shop -pg-data-dir /var/lib/postgresql/patroni"
             create = create.replace("-pg-version 15", "-pg-version " + pg_bin().split("/")[-2])
+            # The runbooks' commands on the database hosts look for the orders in `postgres`.
+            create = create.replace("-dbname shop", "-dbname shop=postgres")
             self.run("admin", create.replace("-scope patroni", cluster))
             give_passwords(pathlib.Path(self.hosts["admin"].directory, "site"), "PASSWORD")
             # The faults that need synchronous replication turn it on.
@@ -250,6 +253,7 @@ class RunbookSite:
             self.run("db-11", "systemctl start patroni")
             self.wait_output("app-21", "dig +short master.shop.service.consul", "10.0.0.11")
             self.sql("db-11", "CREATE TABLE orders (id uuid DEFAULT gen_random_uuid())")
+            self.sql("db-11", "CREATE USER shop PASSWORD 'PASSWORD'")
             for name in DATABASES:
                 self.run(name, "systemctl enable --now patroni")
             for key, value in KEYS.items():
@@ -304,7 +308,7 @@ class RunbookSite:
 
     def try_write(self) -> str:
         """Writes as the application does. Returns the error, or ""."""
-        write = " -h 127.0.0.1 -p 6432 -c 'INSERT INTO orders DEFAULT VALUES'"
+        write = " -h 127.0.0.1 -p 6432 -d shop -c 'INSERT INTO orders DEFAULT VALUES'"
         return self.run("app-21", PSQL + write + " || [ $? != 124 ] || echo timeout", check=False)
 
     def _check_health(self) -> bool:

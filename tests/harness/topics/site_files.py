@@ -111,7 +111,7 @@ def create(target: Site, options: str = "") -> pathlib.Path:
 def start_generated_pgbouncer(host: Host, users: dict[str, str], local_settings: str) -> Process:
     """Starts PgBouncer with the file that `site create` generates for the database postgres of the
     cluster db. It adds `local_settings`, and the path of a file with the `users` and secrets."""
-    options = "-server %s -database s1 -scope db -dbname postgres -app app" % SERVERS
+    options = "-server %s -database s1 -scope db -dbname postgres -existing -app app" % SERVERS
     succeed(host.directory, "create " + options)
     text = pathlib.Path(host.directory, "site/hosts/app/pgbouncer.ini").read_text(encoding="utf-8")
     passwords = "".join('"%s" "%s"\n' % user for user in users.items())

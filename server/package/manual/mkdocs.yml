@@ -38,6 +38,7 @@ nav:
       - reference/status.md
       - how-to/servers.md
       - how-to/upgrade.md
+      - how-to/upgrade-cluster.md
       - how-to/certificates.md
       - reference/guarantees.md
       - reference/primary-name.md

@@ -204,7 +204,7 @@ static struct slice sequencer_spare(struct http_sequencer *sequencer)
 static void sequence_from_header(const struct http_request *request, struct buffer *out)
 {
     struct slice text = http_header(request, HTTP_SEQUENCE_HEADER);
-    struct sequence sequence;
+    struct write_sequence sequence;
     struct errmsg err;
 
     if (!slice_take_prefix(&text, SLICE_LITERAL("\"")) ||
@@ -223,11 +223,11 @@ struct slice http_sequence_get(const struct http_request *request, struct buffer
     if (request->conn->agent != NULL) {
         sequence_from_header(request, &sequencer->encoded);
     } else if (request->private->numbered.number != 0) {
-        const struct sequence sequence = {.source = sequencer->source,
-                                          .start = http->options.sequence_start,
-                                          .number = request->private->numbered.number,
-                                          .cut = sequencer->cut,
-                                          .spared = sequencer_spare(sequencer)};
+        const struct write_sequence sequence = {.source = sequencer->source,
+                                                .start = http->options.sequence_start,
+                                                .number = request->private->numbered.number,
+                                                .cut = sequencer->cut,
+                                                .spared = sequencer_spare(sequencer)};
 
         sequence_encode(&sequencer->encoded, &sequence);
         out->failed |= sequencer->spared.failed;

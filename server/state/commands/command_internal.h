@@ -18,7 +18,7 @@ struct command {
     /* The encoded facts of a COMMAND_GUARDED, or empty. `type` is the wrapped command's type. */
     struct slice guard;
     bool sequenced; /* The command is wrapped in a COMMAND_SEQUENCED, which carries `sequence`. */
-    struct sequence sequence;
+    struct write_sequence sequence;
     /* The gossip member's status in a COMMAND_MEMBER. The member's node and checks are in
      * `registration`. */
     enum catalog_member_status member_status;

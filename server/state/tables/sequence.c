@@ -5,7 +5,7 @@
 
 enum { EVICTION_CANDIDATES = 16 };
 
-void sequence_encode(struct buffer *out, const struct sequence *sequence)
+void sequence_encode(struct buffer *out, const struct write_sequence *sequence)
 {
     buffer_append(out, sequence->source.bytes, UUID_BYTES);
     buffer_put_u64(out, sequence->start);
@@ -14,7 +14,7 @@ void sequence_encode(struct buffer *out, const struct sequence *sequence)
     buffer_append_slice(out, sequence->spared);
 }
 
-bool sequence_decode(struct slice bytes, struct sequence *out)
+bool sequence_decode(struct slice bytes, struct write_sequence *out)
 {
     struct reader reader = reader_from(bytes);
 
@@ -28,7 +28,7 @@ bool sequence_decode(struct slice bytes, struct sequence *out)
 }
 
 /* Returns true if `known` says that `write`, which has the same source, has ended. */
-static bool sequence_ends(const struct sequence *known, const struct sequence *write)
+static bool sequence_ends(const struct write_sequence *known, const struct write_sequence *write)
 {
     if (write->start != known->start) {
         return write->start < known->start;
@@ -45,7 +45,8 @@ static bool sequence_ends(const struct sequence *known, const struct sequence *w
 }
 
 /* Returns true if `write` ends more writes than `known` does. */
-static bool sequence_is_newer(const struct sequence *write, const struct sequence *known)
+static bool sequence_is_newer(const struct write_sequence *write,
+                              const struct write_sequence *known)
 {
     if (write->start != known->start) {
         return write->start > known->start;
@@ -55,7 +56,7 @@ static bool sequence_is_newer(const struct sequence *write, const struct sequenc
 }
 
 /* `out` borrows from the transaction. */
-static bool record_find(struct store_txn *txn, struct slice key, struct sequence *out)
+static bool record_find(struct store_txn *txn, struct slice key, struct write_sequence *out)
 {
     struct slice value;
 
@@ -99,10 +100,10 @@ static void record_evict(struct store_txn *txn, struct slice key)
     buffer_deinit(&oldest);
 }
 
-bool sequence_admit(struct store_txn *txn, uint64_t index, const struct sequence *sequence)
+bool sequence_admit(struct store_txn *txn, uint64_t index, const struct write_sequence *sequence)
 {
     const struct slice key = slice_from((const char *)sequence->source.bytes, UUID_BYTES);
-    struct sequence known;
+    struct write_sequence known;
     const bool found = record_find(txn, key, &known);
 
     if (found && !sequence_is_newer(sequence, &known)) {

@@ -18,7 +18,7 @@ enum {
 };
 
 /* The position of one write among those of its agent. */
-struct sequence {
+struct write_sequence {
     /* Identifies the agent. It is a secret, because whoever knows it can make that agent's writes
      * fail. The node's name and ID are public. */
     struct uuid source;
@@ -32,13 +32,13 @@ struct sequence {
 };
 
 /* Appends the encoded sequence to `out`. Sets out->failed if memory runs out. */
-void sequence_encode(struct buffer *out, const struct sequence *sequence);
+void sequence_encode(struct buffer *out, const struct write_sequence *sequence);
 /* Decodes untrusted bytes, from which `out` borrows. Returns false if they are malformed. */
-bool sequence_decode(struct slice bytes, struct sequence *out);
+bool sequence_decode(struct slice bytes, struct write_sequence *out);
 
 /* Stores what the write at the Raft index `index` says about the earlier writes of its agent.
  * Returns false if the write itself must be refused, because its agent has given it up.
  * `sequence` must not borrow from `txn`. */
-bool sequence_admit(struct store_txn *txn, uint64_t index, const struct sequence *sequence);
+bool sequence_admit(struct store_txn *txn, uint64_t index, const struct write_sequence *sequence);
 
 #endif

@@ -241,7 +241,7 @@ static void test_the_records_are_limited_and_the_recent_ones_stay(void **state)
     const uint64_t size = store_size_get(&txn);
 
     for (uint64_t index = 0; index < COUNT; index++) {
-        struct sequence sequence = {.start = 2, .number = 1};
+        struct write_sequence sequence = {.start = 2, .number = 1};
 
         for (size_t i = 0; i < UUID_BYTES; i++) {
             sequence.source.bytes[i] = (uint8_t)(rand_r(&seed) >> 8);
@@ -252,7 +252,7 @@ static void test_the_records_are_limited_and_the_recent_ones_stay(void **state)
     assert_int_equal(store_table_count(&txn, STORE_SEQUENCE), SEQUENCE_RECORDS_MAX);
     assert_int_equal(store_size_get(&txn), size);
     for (size_t i = 0; i < RECENT; i++) {
-        assert_false(sequence_admit(&txn, COUNT, &(struct sequence){recent[i], .start = 1}));
+        assert_false(sequence_admit(&txn, COUNT, &(struct write_sequence){recent[i], .start = 1}));
     }
     assert_true(store_ok(&txn));
     store_write_abort(&txn);

@@ -14,6 +14,8 @@
 /* The buffer size for input that is quoted in an error message. */
 enum { DURATION_QUOTE_BYTES_MAX = 200 };
 
+#define MISSING_UNIT "time: missing unit in duration"
+
 static const struct duration_unit {
     struct slice name;
     int64_t ns;
@@ -97,7 +99,7 @@ static bool duration_unit(struct slice text, struct slice *rest, int64_t *ns, st
         name.size++;
     }
     if (name.size == 0) {
-        return errmsg_fail(err, "time: missing unit in duration %s", duration_quote(text, quoted));
+        return errmsg_fail(err, MISSING_UNIT " %s", duration_quote(text, quoted));
     }
     rest->data += name.size;
     rest->size -= name.size;
@@ -181,6 +183,14 @@ bool duration_parse(struct slice text, int64_t *ns, struct errmsg *err)
     }
     *ns = negative ? -total_ns : total_ns;
     return true;
+}
+
+bool duration_lacks_unit(struct slice text)
+{
+    struct errmsg err;
+
+    return !duration_parse(text, &(int64_t){0}, &err) &&
+           slice_starts_with(slice_from_text(err.text), SLICE_LITERAL(MISSING_UNIT));
 }
 
 /* Formats `value` / 10^`digits` as a decimal without trailing zeros, followed by `unit`. */

@@ -15,6 +15,9 @@
 /* Parses a duration such as "1.5s", "300ms", "1h2m" or "-5s" into nanoseconds. On invalid input,
  * returns false and writes Go's error message to `err`. */
 bool duration_parse(struct slice text, int64_t *ns, struct errmsg *err);
+/* Returns true if `text` is no duration only because its last number has no unit. */
+bool duration_lacks_unit(struct slice text);
+#define DURATION_LACKS_UNIT "missing unit in duration. Add one, as in \"10s\" or \"5m\""
 /* Formats `ns` nanoseconds as Go does, for example "1m0s", "1.5s" or "0s". The result is
  * NUL-terminated and is truncated to fit `out_bytes`. */
 void duration_format(int64_t ns, char *out, size_t out_bytes);

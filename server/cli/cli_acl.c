@@ -224,8 +224,12 @@ static bool acl_read_secret(const char *argument, struct buffer *bytes, struct s
         return false;
     }
     *secret = buffer_slice(bytes);
-    return cli_take_word(secret, &err) ||
-           cli_fail("Error! %s:%s", cli_data_name(argument), err.text) == 0;
+    if (!cli_take_word(secret, &err)) {
+        return cli_fail("Error! %s:%s", cli_data_name(argument), err.text) == 0;
+    }
+    /* Only an empty argument asks for no token. An empty file is what a failed command leaves. */
+    return secret->size > 0 || argument[0] == 0 ||
+           cli_fail("Error! %s is empty, but must have a token", cli_data_name(argument)) == 0;
 }
 
 /* Sets a token's secret from the option's `value`. Returns false after printing an error. */
@@ -235,10 +239,6 @@ static bool record_take_secret(json_t *record, const char *value)
     struct slice secret;
     bool good = acl_read_secret(value, &bytes, &secret);
 
-    /* The server would choose a random secret, which only an empty option asks for. */
-    if (good && secret.size == 0 && value[0] != 0) {
-        good = cli_fail("Failed to read a secret ID from %s", cli_data_name(value)) == 0;
-    }
     if (good && secret.size > 0 &&
         json_object_set_new(record, "SecretID", json_stringn(secret.data, secret.size)) != 0) {
         good = cli_fail("Error! Out of memory") == 0;
@@ -325,7 +325,7 @@ static int acl_bootstrap(const struct cli_call *call)
     if (call->argc > 0) {
         buffer_printf(&source, "%s%s", strcmp(call->argv[0], "-") == 0 ? "" : "@", call->argv[0]);
         buffer_append_char(&source, 0);
-        if (!source.failed && acl_read_secret(source.data, &bytes, &secret) && secret.size > 0) {
+        if (!source.failed && acl_read_secret(source.data, &bytes, &secret)) {
             body = json_pack("{s:s%}", "BootstrapSecret", secret.data, secret.size);
         }
         buffer_deinit(&source);

@@ -100,8 +100,11 @@ static int autopilot_change(json_t *root, const struct cli_call *call, struct er
         }
         value = autopilot_value(&autopilot_fields[i], text);
         if (value == NULL || json_object_set_new(root, autopilot_fields[i].name, value) != 0) {
-            return errmsg_set(err, -1, "invalid value \"%.100s\" for flag -%s: parse error", text,
-                              autopilot_fields[i].flag);
+            const bool duration = autopilot_fields[i].kind == AUTOPILOT_DURATION;
+
+            (void)cli_reject_value(autopilot_fields[i].flag, duration ? CLI_DURATION : CLI_TEXT,
+                                   text, err);
+            return -1;
         }
     }
     return 0;

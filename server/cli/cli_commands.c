@@ -1,6 +1,7 @@
 /* The tables of commands, with their options and help texts. The usage lines match Consul's. */
 
 #include "server/cli/cli.h"
+#include "server/cli/cli_guard.h"
 #include "server/cli/migrate/cli_migrate.h"
 #include "server/cli/site/cli_site.h"
 
@@ -29,23 +30,27 @@ static const struct cli_option kv_put_options[] = {
     {"modify-index", CLI_UINT, NULL, "Expected ModifyIndex of the key, for -cas."},
     {"release", CLI_SWITCH, NULL, "Releases the lock on the key. Requires -session."},
     {"session", CLI_TEXT, "id", "Session to use with -acquire or -release."},
+    CLI_GUARD_FORCE,
     CLI_END,
 };
 static const struct cli_option kv_delete_options[] = {
     {"cas", CLI_SWITCH, NULL, "Deletes only if the key's ModifyIndex equals -modify-index."},
     {"modify-index", CLI_UINT, NULL, "Expected ModifyIndex of the key, for -cas."},
     {"recurse", CLI_SWITCH, NULL, "Applies to all keys that begin with the prefix."},
+    CLI_GUARD_FORCE,
     CLI_END,
 };
 static const struct cli_option kv_import_options[] = {
     {"prefix", CLI_TEXT, NULL, "Imports the keys below this prefix."},
+    CLI_GUARD_FORCE,
     CLI_END,
 };
 static const struct cli_command kv_commands[] = {
     {.name = "delete",
      .synopsis = "Deletes a key, or all keys with a prefix",
      .arguments = "[options] KEY_OR_PREFIX",
-     .about = "Check that no running program uses the keys. Only a backup can bring them back.",
+     .about = "The command refuses to harm a running Patroni cluster. Check that no "
+              "other program uses the keys. Only a backup can bring them back.",
      .examples = "kv delete -recurse service/old-cluster/",
      .options = kv_delete_options,
      .arguments_max = 1,
@@ -66,7 +71,8 @@ static const struct cli_command kv_commands[] = {
     {.name = "import",
      .synopsis = "Imports keys from the output of `kv export`",
      .arguments = "[options] [DATA]",
-     .about = "DATA is a JSON string, @FILE to read a file, or - to read standard input.",
+     .about = "DATA is a JSON string, @FILE to read a file, or - to read standard input. Of a "
+              "running Patroni cluster's keys, the command changes only config.",
      .examples = "kv import @backup.json",
      .options = kv_import_options,
      .arguments_max = 1,
@@ -74,8 +80,10 @@ static const struct cli_command kv_commands[] = {
     {.name = "put",
      .synopsis = "Writes a value, or acquires or releases a lock",
      .arguments = "[options] KEY [DATA]",
-     .about = "DATA is the value, @FILE to read a file, or - to read standard input. If DATA is "
-              "omitted, the value is empty.",
+     .about =
+         "DATA is the value, @FILE to read a file, or - to read standard input. If DATA is "
+         "omitted, the value is empty. Of a running Patroni cluster's keys, the command changes "
+         "only config.",
      .examples = "kv put config/limit 5\nkv put config/file @limits.json",
      .options = kv_put_options,
      .arguments_max = CLI_ARGUMENTS_ANY,
@@ -134,17 +142,20 @@ static const struct cli_option services_register_options[] = {
     {"tagged-address", CLI_PAIR, "name=host[:port]",
      "Additional address of the service. Can be repeated."},
     {"kind", CLI_TEXT, NULL, "Accepted for compatibility. Proconsul has no service mesh."},
+    CLI_GUARD_FORCE,
     CLI_END,
 };
 static const struct cli_option services_deregister_options[] = {
     {"id", CLI_TEXT, NULL, "ID of the service to deregister. Use instead of FILE."},
+    CLI_GUARD_FORCE,
     CLI_END,
 };
 static const struct cli_command services_commands[] = {
     {.name = "deregister",
      .synopsis = "Deregisters services from the local agent",
      .arguments = "[options] [FILE...]",
-     .about = "Check that no client needs these instances, because they disappear from DNS.",
+     .about = "The command refuses to take the name of a running Patroni primary. Check that no "
+              "client needs the other instances, because they disappear from DNS.",
      .options = services_deregister_options,
      .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "services deregister -id=web",
@@ -199,13 +210,11 @@ static const struct cli_option autopilot_state_options[] = {CLI_FORMAT, CLI_END}
 static const struct cli_command autopilot_commands[] = {
     {.name = "get-config",
      .synopsis = "Shows the autopilot configuration",
-     .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "operator autopilot get-config",
      .run = cli_autopilot_get},
     {.name = "set-config",
      .synopsis = "Changes the autopilot configuration",
      .options = autopilot_options,
-     .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "operator autopilot set-config -min-quorum=5",
      .run = cli_autopilot_set},
     {.name = "state",
@@ -227,7 +236,6 @@ static const struct cli_option raft_transfer_options[] = {
 static const struct cli_command raft_commands[] = {
     {.name = "list-peers",
      .synopsis = "Lists the Raft peers with their state and voter status",
-     .arguments_max = CLI_ARGUMENTS_ANY,
      .options = table_options,
      .examples = "operator raft list-peers -stale",
      .run = cli_raft_list_peers},
@@ -235,13 +243,11 @@ static const struct cli_command raft_commands[] = {
      .synopsis = "Removes a permanently failed server from the Raft configuration",
      .about = "Check that the server is down and will not return, because it loses its vote.",
      .options = raft_remove_options,
-     .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "operator raft remove-peer -address=10.0.0.3:8300",
      .run = cli_raft_remove_peer},
     {.name = "transfer-leader",
      .synopsis = "Transfers Raft leadership to another server",
      .options = raft_transfer_options,
-     .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "operator raft transfer-leader",
      .run = cli_raft_transfer_leader},
     CLI_END,
@@ -541,6 +547,7 @@ static const struct cli_option maint_options[] = {
     {"disable", CLI_SWITCH, NULL, "Disables maintenance mode."},
     {"reason", CLI_TEXT, NULL, "Reason for the maintenance. Requires -enable."},
     {"service", CLI_TEXT, "id", "Applies to this service instead of the whole node."},
+    CLI_GUARD_FORCE,
     CLI_END,
 };
 static const struct cli_option members_options[] = {
@@ -687,7 +694,6 @@ const struct cli_command cli_commands[] = {
      .run = cli_force_leave},
     {.name = "info",
      .synopsis = "Shows an agent's statistics",
-     .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "info",
      .run = cli_info},
     {.name = "join",
@@ -701,7 +707,6 @@ const struct cli_command cli_commands[] = {
      .synopsis = "Generates a gossip encryption key",
      .arguments = "",
      .local = true,
-     .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "keygen",
      .run = cli_keygen},
     {.name = "keyring",
@@ -710,7 +715,6 @@ const struct cli_command cli_commands[] = {
          "To rotate the key, run -install and then -use with the new key, and -remove with the old "
          "key. The exit status is 1 if any member does not respond or rejects the change.",
      .options = keyring_options,
-     .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "keyring -list",
      .run = cli_keyring},
     {.name = "kv",
@@ -749,10 +753,10 @@ const struct cli_command cli_commands[] = {
     {.name = "maint",
      .synopsis = "Controls maintenance mode for a node or a service",
      .about = "Without -enable or -disable, the command shows whether the node or any of its "
-              "services is in maintenance mode.",
+              "services is in maintenance mode. It refuses to take the name of a running Patroni "
+              "primary, so switch over first.",
      .examples = "maint -enable -reason \"new disk\"",
      .options = maint_options,
-     .arguments_max = CLI_ARGUMENTS_ANY,
      .run = cli_maint},
     {.name = "manual",
      .synopsis = "Prints the manual page",
@@ -763,7 +767,6 @@ const struct cli_command cli_commands[] = {
     {.name = "members",
      .synopsis = "Lists the members of the site",
      .options = members_options,
-     .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "members -status=failed",
      .run = cli_members},
     {.name = "migrate",
@@ -778,7 +781,6 @@ const struct cli_command cli_commands[] = {
     {.name = "monitor",
      .synopsis = "Streams an agent's log",
      .options = monitor_options,
-     .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "monitor -log-level=debug",
      .run = cli_monitor},
     {.name = "operator",
@@ -788,7 +790,6 @@ const struct cli_command cli_commands[] = {
     {.name = "reload",
      .synopsis = "Reloads an agent's configuration",
      .options = reload_options,
-     .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "reload",
      .everyday = true,
      .run = cli_reload},
@@ -858,7 +859,6 @@ const struct cli_command cli_commands[] = {
      .synopsis = "Prints the version",
      .options = version_options,
      .local = true,
-     .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "version -format=json",
      .run = cli_version},
     {.name = "watch",

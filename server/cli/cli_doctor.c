@@ -147,7 +147,7 @@ int cli_fail_diagnosis(const struct cli_call *call, const char *action, int stat
                  "restore a backup on the new ones. If there is no backup, stop Patroni on all\n"
                  "hosts, and run `proconsul join ADDRESS` here. The agent's log names the address\n"
                  "and the clusters. See docs/how-to/recovery.md#agents-that-wait.";
-    } else if (status == 404) {
+    } else if (status == 404 && strstr(reason, CLI_WRONG_PATH) == NULL) {
         reason = "the agent or server that responded runs Consul";
         advice = "Use -http-addr to ask a server that runs Proconsul.";
     } else if (status == 403) {

@@ -5,11 +5,13 @@
 #include <unistd.h>
 
 #include "kv/util/macros.h"
+#include "server/base/hcl.h"
 #include "server/base/json.h"
 #include "server/base/json_decode.h"
 #include "server/base/json_flags.h"
 #include "server/base/text.h"
 #include "server/cli/cli.h"
+#include "server/cli/cli_guard.h"
 #include "server/cli/core/cli_client.h"
 #include "server/net/http/http_writer.h"
 
@@ -156,6 +158,18 @@ static bool import_plan_entry(struct import *import, json_t *object, size_t numb
     return good;
 }
 
+/* Replaces `err` if the reader of agents' files adds a hint to it. */
+static void import_explain(struct slice text, struct errmsg *err)
+{
+    struct errmsg explained = {""};
+
+    (void)text_read(&text, NULL);
+    json_decref(hcl_parse_with(text, (struct hcl_options){.syntax = HCL_SYNTAX_JSON}, &explained));
+    if (slice_starts_with(slice_from_text(explained.text), slice_from_text(err->text))) {
+        *err = explained;
+    }
+}
+
 /* Fills import->writes from the text of an export. Prints an error and returns false on failure. */
 static bool import_plan(struct import *import, struct slice text)
 {
@@ -170,19 +184,38 @@ static bool import_plan(struct import *import, struct slice text)
         list = text_parse_json(buffer_slice(&quoted),
                                JSON_REJECT_DUPLICATES | JSON_DECODE_ANY | JSON_ALLOW_NUL, &err);
     }
+    if (list == NULL && !quoted.failed) {
+        import_explain(buffer_slice(&quoted), &err);
+    }
     buffer_deinit(&quoted);
     if (list == NULL) {
         good = cli_fail("Cannot unmarshal data: %s:%s", import->source, err.text) == 0;
     } else if (!json_is_array(list) && !json_is_null(list)) {
         good = cli_fail("Cannot unmarshal data: %s: expected a JSON array of entries, found a "
-                        "JSON %s",
-                        import->source, json_go_type(list)) == 0;
+                        "JSON %s%s",
+                        import->source, json_go_type(list),
+                        json_is_string(list) ? ". A template may have encoded it twice" : "") == 0;
     }
     for (size_t i = 0; good && i < json_array_size(list); i++) {
         good = import_plan_entry(import, json_array_get(list, i), i + 1);
     }
     json_decref(list);
     return good;
+}
+
+static bool import_is_permitted(const struct import *import)
+{
+    struct cli_guard guard = {.call = import->call};
+    size_t key_size;
+    const char *key;
+    json_t *write;
+
+    json_object_keylen_foreach(import->writes, key, key_size, write)
+    {
+        cli_guard_key(&guard, HARM_WRITE, slice_from(key, key_size),
+                      json_slice(json_array_get(write, 1)));
+    }
+    return cli_guard_permits(&guard);
 }
 
 /* Writes the keys in order, up to the first failure. Returns the exit status. */
@@ -229,7 +262,7 @@ int cli_kv_import(const struct cli_call *call)
         cli_read_data(call->argv[0], &data) && import_plan(&import, buffer_slice(&data));
 
     buffer_deinit(&data);
-    const int status = good ? import_write(&import) : 1;
+    const int status = good && import_is_permitted(&import) ? import_write(&import) : 1;
 
     json_decref(import.writes);
     return status;

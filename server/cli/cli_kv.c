@@ -11,7 +11,9 @@
 #include "server/base/json.h"
 #include "server/base/text.h"
 #include "server/cli/cli.h"
+#include "server/cli/cli_guard.h"
 #include "server/cli/core/cli_client.h"
+#include "server/state/patroni/patroni.h"
 
 /* maximum size of the data that a command reads from a file or stdin */
 enum { KV_DATA_BYTES_MAX = 256 * 1024 * 1024 };
@@ -89,7 +91,7 @@ static bool kv_listing_begin(struct kv_listing *listing, const struct cli_call *
 
     buffer_deinit(path);
     *listing = (struct kv_listing){.response = response.body, .rest = SLICE_EMPTY};
-    if (response.status == 404) {
+    if (cli_found_nothing(&response)) {
         return true;
     }
     if (found && body.size > 1 && body.data[0] == '[' && body.data[body.size - 1] == ']') {
@@ -134,9 +136,10 @@ static struct slice kv_member(struct kv_listing *listing, const char *name)
     return json_slice(listing->decoded);
 }
 
-/* Prints the entry's value, decoded unless `base64` is true, and a newline. A value keeps its exact
- * bytes even on a terminal. Returns false on failure. */
-static bool kv_print_value(struct kv_listing *listing, bool base64)
+/* Prints the entry's value, decoded unless `base64` is true, and a newline. On a terminal, only
+ * a value that is printed `alone` keeps its lines, which could otherwise pass for other entries.
+ * Returns false on failure. */
+static bool kv_print_value(struct kv_listing *listing, bool base64, bool alone)
 {
     const struct slice value = kv_member(listing, "Value");
     struct buffer out = {0};
@@ -144,8 +147,11 @@ static bool kv_print_value(struct kv_listing *listing, bool base64)
     if (base64 || !json_base64_decode(&out, value, NULL)) {
         buffer_append_slice(&out, value);
     }
-    buffer_append_char(&out, '\n');
-    return cli_flush(&out) && !listing->failed;
+    const struct slice bytes = buffer_slice(&out);
+    const bool written = !out.failed && (alone ? cli_print_lines(bytes) : cli_print_bytes(bytes));
+
+    buffer_deinit(&out);
+    return written && putchar('\n') != EOF && !listing->failed;
 }
 
 /* Prints what -detailed shows before the value. */
@@ -158,7 +164,9 @@ static void kv_print_details(struct kv_listing *listing)
         const struct slice value = kv_member(listing, names[i]);
         const struct slice shown = value.size > 0 ? value : SLICE_LITERAL("-");
 
-        cli_printf("%-17s%.*s\n", names[i], (int)shown.size, shown.data);
+        cli_printf("%-17s", names[i]);
+        listing->failed |= !cli_print_bytes(shown);
+        (void)putchar('\n');
     }
     cli_printf("%-17s", "Value");
 }
@@ -185,11 +193,13 @@ static int kv_get_names(const struct cli_call *call, const char *prefix)
     if (list == NULL) {
         return 1;
     }
+    bool written = true;
+
     for (size_t i = 0; i < json_array_size(list); i++) {
-        cli_printf("%s\n", json_slice(json_array_get(list, i)).data);
+        written &= cli_print_bytes(json_slice(json_array_get(list, i))) && putchar('\n') != EOF;
     }
     json_decref(list);
-    return 0;
+    return kv_finish(written);
 }
 
 int cli_kv_get(const struct cli_call *call)
@@ -220,11 +230,9 @@ int cli_kv_get(const struct cli_call *call)
             (void)fputs(count > 0 ? "\n" : "", stdout);
             kv_print_details(&listing);
         } else if (recurse) {
-            const struct slice name = kv_member(&listing, "Key");
-
-            cli_printf("%.*s:", (int)name.size, name.data);
+            written &= cli_print_bytes(kv_member(&listing, "Key")) && putchar(':') != EOF;
         }
-        written &= kv_print_value(&listing, base64);
+        written &= kv_print_value(&listing, base64, !detailed && !recurse);
     }
     kv_listing_end(&listing);
     if (count == 0 && !recurse) {
@@ -301,6 +309,16 @@ static bool kv_put_data(const char *argument, bool base64, struct buffer *out)
     return good;
 }
 
+static bool kv_put_is_permitted(const struct cli_call *call, struct slice key, struct slice value)
+{
+    struct cli_guard guard = {.call = call};
+    struct slice prefix;
+    const bool frees_lock = cli_option_on(call, "release") && patroni_leader_key(key, &prefix);
+
+    cli_guard_key(&guard, frees_lock ? HARM_DELETE : HARM_WRITE, key, value);
+    return cli_guard_permits(&guard);
+}
+
 static int kv_put_report(const struct kv_write *write, int rc, const char *key,
                          const struct errmsg *err)
 {
@@ -339,12 +357,13 @@ int cli_kv_put(const struct cli_call *call)
             "Error! Failed writing data: Invalid key. Key must not begin with a '/': %s",
             call->argv[0]);
     }
-    if (!kv_put_data(call->argc > 1 ? call->argv[1] : "", cli_option_on(call, "base64"), &data)) {
-        buffer_deinit(&data);
-        return 1;
-    }
     while (write->flag != NULL && !cli_option_on(call, write->flag)) {
         write++;
+    }
+    if (!kv_put_data(call->argc > 1 ? call->argv[1] : "", cli_option_on(call, "base64"), &data) ||
+        !kv_put_is_permitted(call, slice_from_text(call->argv[0]), buffer_slice(&data))) {
+        buffer_deinit(&data);
+        return 1;
     }
     cli_put_key(&path, call->argv[0]);
     if (flags != 0) {
@@ -369,6 +388,7 @@ int cli_kv_delete(const struct cli_call *call)
     const char *key = call->argc > 0 ? call->argv[0] : "";
     struct buffer path = {0};
     struct errmsg err = {""};
+    struct cli_guard guard = {.call = call};
     const uint64_t index = cli_option_uint(call, "modify-index", 0);
 
     key += key[0] == '/' ? 1 : 0;
@@ -379,6 +399,11 @@ int cli_kv_delete(const struct cli_call *call)
                                                 : NULL;
     if (wrong != NULL) {
         return cli_fail("%s", wrong);
+    }
+    cli_guard_key(&guard, recurse ? HARM_DELETE_ALL : HARM_DELETE, slice_from_text(key),
+                  SLICE_EMPTY);
+    if (!cli_guard_permits(&guard)) {
+        return 1;
     }
     cli_put_key(&path, key);
     if (recurse) {

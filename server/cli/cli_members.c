@@ -201,6 +201,11 @@ int cli_join(const struct cli_call *call)
         return cli_misuse(call, "At least one address to join must be specified.");
     }
     for (int i = 0; i < call->argc; i++) {
+        if (call->argv[i][0] == '-') {
+            return cli_fail("Error! The option %s must precede the addresses", call->argv[i]);
+        }
+    }
+    for (int i = 0; i < call->argc; i++) {
         if (members_put(call, "/v1/agent/join/", call->argv[i],
                         cli_option_on(call, "wan") ? "?wan=1" : "", &err) == 0) {
             joined++;

@@ -6,6 +6,7 @@
 
 #include "server/base/json.h"
 #include "server/cli/cli.h"
+#include "server/cli/cli_guard.h"
 #include "server/cli/core/cli_client.h"
 #include "server/net/reload_socket.h"
 
@@ -82,7 +83,14 @@ static int maint_set(const struct cli_call *call, bool enable, const char *servi
     const char *what = service == NULL ? "node" : "service";
     struct buffer path = {0};
     struct errmsg err = {""};
+    struct cli_guard guard = {.call = call};
 
+    if (enable) {
+        cli_guard_service(&guard, service, service != NULL);
+    }
+    if (!cli_guard_permits(&guard)) {
+        return 1;
+    }
     buffer_append_text(&path, service == NULL ? "/v1/agent/maintenance"
                                               : "/v1/agent/service/maintenance/");
     cli_put_escaped(&path, service == NULL ? "" : service);

@@ -7,6 +7,7 @@
 #include "kv/util/macros.h"
 #include "server/base/json.h"
 #include "server/cli/cli.h"
+#include "server/cli/cli_guard.h"
 #include "server/cli/core/cli_client.h"
 #include "server/config/config.h"
 #include "server/net/address.h"
@@ -32,6 +33,14 @@ static json_t *services_read_files(const struct cli_call *call)
         (void)cli_fail("Error: %s", err.text);
     }
     return all;
+}
+
+/* Returns the ID that the agent gives a definition. It borrows from `definition`. */
+static const char *services_id(const json_t *definition)
+{
+    const struct slice id = json_slice(json_find(definition, "id"));
+
+    return id.size > 0 ? id.data : json_slice(json_find(definition, "name")).data;
 }
 
 /* --- register --- */
@@ -116,28 +125,52 @@ static json_t *services_from_options(const struct cli_call *call)
     return service;
 }
 
+/* Returns true if an option gives a part of a definition, which a file would override. */
+static bool services_has_options(const struct cli_call *call)
+{
+    for (const struct cli_option *option = call->command->options; option->name != NULL; option++) {
+        if (option->kind != CLI_SWITCH && cli_option_text(call, option->name) != NULL) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Returns the definition in the options as an owned array, or NULL after printing an error. */
+static json_t *services_read_options(const struct cli_call *call)
+{
+    json_t *service = services_from_options(call);
+
+    if (!services_add_addresses(call, service)) {
+        json_decref(service);
+        return NULL;
+    }
+    return json_pack("[o]", service);
+}
+
 int cli_services_register(const struct cli_call *call)
 {
     const bool named = cli_option_text(call, "name") != NULL;
-    int status = 0;
+    struct cli_guard guard = {.call = call};
+    json_t *service;
+    size_t at;
 
     if (call->argc == 0 && !named) {
         return cli_fail("Service registration requires at least one argument or flags.");
     }
-    if (call->argc > 0 && call->given_count > 0 && named) {
+    if (call->argc > 0 && services_has_options(call)) {
         return cli_fail("Service registration requires arguments or -id, not both.");
     }
-    if (named) {
-        json_t *service = services_from_options(call);
+    json_t *services = named ? services_read_options(call) : services_read_files(call);
 
-        status = services_add_addresses(call, service) ? services_register_one(call, service) : 1;
-        json_decref(service);
-        return status;
+    json_array_foreach(services, at, service)
+    {
+        cli_guard_registration(&guard, services_id(service), service,
+                               json_array_size(services) == 1);
     }
-    json_t *services = services_read_files(call);
+    int status = services == NULL || !cli_guard_permits(&guard);
 
-    status = services == NULL;
-    for (size_t at = 0; status == 0 && at < json_array_size(services); at++) {
+    for (at = 0; status == 0 && at < json_array_size(services); at++) {
         status = services_register_one(call, json_array_get(services, at));
     }
     json_decref(services);
@@ -163,7 +196,9 @@ static int services_deregister_one(const struct cli_call *call, const char *id)
 int cli_services_deregister(const struct cli_call *call)
 {
     const char *id = cli_option_text(call, "id");
-    int status = 0;
+    struct cli_guard guard = {.call = call};
+    json_t *service;
+    size_t at;
 
     if (call->argc == 0 && id == NULL) {
         return cli_fail("Service deregistration requires at least one argument or -id.");
@@ -172,17 +207,22 @@ int cli_services_deregister(const struct cli_call *call)
         return cli_fail("Service deregistration requires arguments or -id, not both.");
     }
     if (id != NULL) {
-        return services_deregister_one(call, id);
+        cli_guard_service(&guard, id, true);
+        return cli_guard_permits(&guard) ? services_deregister_one(call, id) : 1;
     }
     json_t *services = services_read_files(call);
 
-    status = services == NULL;
-    for (size_t at = 0; status == 0 && at < json_array_size(services); at++) {
-        const json_t *service = json_array_get(services, at);
-        const char *name = json_string_value(json_find(service, "id"));
+    json_array_foreach(services, at, service)
+    {
+        if (services_id(service)[0] != 0) {
+            cli_guard_service(&guard, services_id(service), json_array_size(services) == 1);
+        }
+    }
+    int status = services == NULL || !cli_guard_permits(&guard);
 
-        name = name == NULL ? json_string_value(json_find(service, "name")) : name;
-        status = name == NULL ? 0 : services_deregister_one(call, name);
+    for (at = 0; status == 0 && at < json_array_size(services); at++) {
+        id = services_id(json_array_get(services, at));
+        status = id[0] == 0 ? 0 : services_deregister_one(call, id);
     }
     json_decref(services);
     return status;

@@ -220,6 +220,10 @@ static int config_check_duration(const struct config_location *location, const c
     struct errmsg reason;
     int64_t ns;
 
+    if (json_is_number(value)) {
+        (void)config_wrong_type(location, path, "string", value, &reason);
+        return errmsg_set(err, -1, "%.300s: " DURATION_LACKS_UNIT, reason.text);
+    }
     if (!json_is_string(value)) {
         return config_wrong_type(location, path, "string", value, err);
     }

@@ -339,6 +339,8 @@ def diagnostics(swarm, dice):
             "internal/ui/review/" + key.replace("leader", dice.one("config", "sync", "leader")),
             dice.one(b"{", dice.fields(pause=True, synchronous_mode=False, ttl=5)),
         ),
+        post("internal/ui/harm/keys", b"x", key=key, **dice.fields(delete="", recurse="")),
+        post("internal/ui/harm/services", b"", **dice.fields(id="web", alone="")),
         put("operator/patroni/dismiss", key=key, member=swarm.node(dice)),
         put("operator/patroni/dismiss", key=key, **{"lost-member": swarm.node(dice)}),
         delete("kv/" + key.replace("leader", "lost-member-dismissed/"), recurse=""),

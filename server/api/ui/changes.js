@@ -112,7 +112,7 @@ function askAboutDirectory(directory, entries) {
       h(
         "p.warning",
         `These Patroni clusters lose their keys: ${clusters.join(", ")}. ` +
-          "No member of them reports to the servers, but its PostgreSQL may still be running.",
+          "No member of them reports that it runs, but its PostgreSQL may still be running.",
       ),
     locked > 0 && h("p.warning", `This ends ${count(locked, "lock")}.`),
     h(

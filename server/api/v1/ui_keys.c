@@ -2,58 +2,26 @@
  * change nothing, and /v1/kv/ accepts any value whatever they say. */
 
 #include "kv/list.h"
-#include "server/api/v1/v1.h"
+#include "server/api/v1/harm.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
-#include "server/state/patroni/patroni_read.h"
 
-enum {
-    /* A member's key ends with its session, so a longer search only passes keys written by hand. */
-    MEMBER_KEYS_MAX = 8,
-    /* The keys in one step of a directory's listing. Each may need over a dozen lookups. */
-    STEP_KEYS_MAX = 128,
-};
+/* The keys in one step of a directory's listing. Each may need over a dozen lookups. */
+enum { STEP_KEYS_MAX = 128 };
 
 /* The cluster to which a key belongs. */
 struct owner {
-    struct patroni_key bytes;
-    struct slice leader_key;     /* points into `bytes` */
-    struct slice prefix, suffix; /* borrow from the key, as in patroni_key_split */
+    struct harm_target target;
+    struct slice suffix; /* borrows from the key, as in patroni_key_split */
 };
 
 /* Returns false unless `key` is one of Patroni's keys in a cluster that the servers know. */
-static bool owner_find(struct store_txn *txn, struct slice key, struct owner *owner)
+static bool owner_find(const struct http_request *request, struct store_txn *txn, struct slice key,
+                       struct owner *owner)
 {
-    if (!patroni_key_split(key, &owner->prefix, &owner->suffix)) {
-        return false;
-    }
-    owner->leader_key = patroni_key(&owner->bytes, owner->prefix, PATRONI_LEADER, SLICE_EMPTY);
-    return patroni_search_is_cluster(txn, owner->leader_key, &(size_t){0});
-}
+    struct slice prefix;
 
-/* As elsewhere in the API, a cluster's state is for those who may read its leader key. */
-static bool owner_is_visible(const struct http_request *request, const struct owner *owner)
-{
-    return caller_may(&request->caller, RESOURCE_KEY, owner->leader_key, ACCESS_READ);
-}
-
-/* Returns true if a session holds the cluster's leader key or a member's key. */
-static bool owner_runs(struct store_txn *txn, const struct owner *owner)
-{
-    struct patroni_key bytes;
-    struct kv_scan scan;
-    struct kv_entry entry;
-    const struct slice members = patroni_key(&bytes, owner->prefix, PATRONI_MEMBERS, SLICE_EMPTY);
-    bool runs = patroni_lock_find(txn, owner->leader_key, &(struct patroni_lock){0});
-
-    if (runs || members.size == 0) {
-        return runs;
-    }
-    kv_scan_begin(&scan, txn, members);
-    for (int i = 0; !runs && i < MEMBER_KEYS_MAX && kv_scan_next(&scan, &entry); i++) {
-        runs = !uuid_is_zero(&entry.session);
-    }
-    kv_scan_end(&scan);
-    return runs;
+    return patroni_key_split(key, &prefix, &owner->suffix) &&
+           harm_target_read(request, txn, prefix, &owner->target);
 }
 
 static bool owner_key_is(const struct owner *owner, struct slice suffix)
@@ -95,21 +63,11 @@ static void put_refusal(struct buffer *out, const struct owner *owner, struct sl
     json_decref(parsed);
 }
 
-/* Adds a sentence that names the primary to the open array. */
-static void put_effect(struct buffer *out, const char *before, struct slice primary,
-                       const char *after)
+/* Describes the changes of a valid configuration that are permitted, but deserve a question. */
+static void put_config_effects(struct buffer *out, const struct harm_target *target,
+                               struct slice old, struct slice new)
 {
-    json_open(out, '{');
-    json_member_format(out, "Summary", "%s the primary%s%.*s%s", before,
-                       primary.size > 0 ? " " : "", (int)primary.size,
-                       primary.size > 0 ? primary.data : "", after);
-    buffer_append_char(out, '}');
-}
-
-static void put_config_effects(struct buffer *out, struct slice old, struct slice new,
-                               struct slice primary)
-{
-    static const char *const sync_effects[][2] = {
+    static const struct harm sync_effects[] = {
         [PATRONI_SYNC_OFF] = {"This turns synchronous replication off. Commits on",
                               " no longer wait for a standby, so a failover can lose them."},
         [PATRONI_SYNC_ON] = {"This turns synchronous replication on. Commits on",
@@ -118,48 +76,37 @@ static void put_config_effects(struct buffer *out, struct slice old, struct slic
                                  " wait for a quorum of the standbys. That needs Patroni 4: "
                                  "earlier versions replicate asynchronously instead."},
     };
+    static const struct harm pauses = {"This pauses the cluster. Patroni does not fail over if",
+                                       " fails."};
+    static const struct harm resumes = {
+        "This ends the pause. Patroni starts stopped members, and fails over if",
+        " is not healthy."};
     const enum patroni_sync_mode mode = patroni_sync_mode(new);
 
     if (mode != patroni_sync_mode(old)) {
-        put_effect(out, sync_effects[mode][0], primary, sync_effects[mode][1]);
+        harm_put(out, target, &sync_effects[mode]);
     }
-    if (patroni_is_paused(new) && !patroni_is_paused(old)) {
-        put_effect(out, "This pauses the cluster. Patroni does not fail over if", primary,
-                   " fails.");
-    } else if (patroni_is_paused(old) && !patroni_is_paused(new)) {
-        put_effect(out, "This ends the pause. Patroni starts stopped members, and fails over if",
-                   primary, " is not healthy.");
+    if (patroni_is_paused(new) != patroni_is_paused(old)) {
+        harm_put(out, target, patroni_is_paused(new) ? &pauses : &resumes);
     }
 }
 
 static void put_effects(struct buffer *out, const struct http_request *request,
                         struct store_txn *txn, const struct owner *owner)
 {
-    const bool deletes = http_has_param(request, "delete");
-    struct patroni_lock lock = {.holder = SLICE_EMPTY};
+    const struct harm_target *target = &owner->target;
+    const struct harm_change change = {http_has_param(request, "delete") ? HARM_DELETE : HARM_WRITE,
+                                       owner->suffix, request->body};
+    const struct harm *harm =
+        harm_decide(target->visible ? &target->cluster : HARM_MAY_RUN, &change);
     struct kv_entry old = {.value = SLICE_EMPTY};
 
-    if (owner_is_visible(request, owner)) {
-        (void)patroni_lock_find(txn, owner->leader_key, &lock);
-    }
-    const struct slice primary =
-        lock.holder.size <= PRIMARY_ID_BYTES_MAX ? lock.holder : SLICE_EMPTY;
-
-    (void)kv_find(txn, request->rest, &old);
     json_member_open(out, "Effects", '[');
-    if (owner_key_is(owner, PATRONI_LEADER)) {
-        put_effect(out, deletes ? "This takes the leader lock from" : "This changes the name of",
-                   primary,
-                   deletes ? ". It may demote itself, and the cluster may fail over."
-                           : " in the leader lock. It may demote itself and leave DNS, so that the "
-                             "cluster accepts no writes.");
-    } else if (owner_key_is(owner, PATRONI_CONFIG) && deletes) {
-        put_effect(out, "The members may ignore synchronous_mode and pause until", primary,
-                   " has written the configuration again from its own copy.");
-    } else if (owner_key_is(owner, PATRONI_CONFIG)) {
-        put_config_effects(out, old.value, request->body, primary);
-    } else if (owner_key_is(owner, PATRONI_FAILOVER) && !deletes && request->body.size > 0) {
-        put_effect(out, "Patroni reads this key as a request to replace", primary, ".");
+    if (harm != NULL) {
+        harm_put(out, target, harm);
+    } else if (owner_key_is(owner, PATRONI_CONFIG) && change.action == HARM_WRITE) {
+        (void)kv_find(txn, request->rest, &old);
+        put_config_effects(out, target, old.value, request->body);
     }
     buffer_append_char(out, ']');
 }
@@ -171,8 +118,8 @@ static void review_run(struct http_request *request, struct store_txn *txn,
     struct owner owner;
 
     json_open(out, '{');
-    if (owner_find(txn, request->rest, &owner)) {
-        json_member_string(out, "Cluster", patroni_name_of(owner.leader_key));
+    if (owner_find(request, txn, request->rest, &owner)) {
+        json_member_string(out, "Cluster", patroni_name_of(owner.target.leader_key));
         if (!http_has_param(request, "delete")) {
             put_refusal(out, &owner, request->body);
         }
@@ -199,21 +146,21 @@ static void review_key(struct http_request *request)
 static void put_directory_entry(struct buffer *out, const struct http_request *request,
                                 struct store_txn *txn, const struct kv_entry *entry)
 {
-    const bool locked = !uuid_is_zero(&entry->session);
     struct owner owner;
 
     json_open(out, '{');
     json_member_string(out, "Key", entry->key);
     json_member_u64(out, "ModifyIndex", entry->modify_index);
-    json_member_bool(out, "Locked", locked);
-    if (owner_find(txn, entry->key, &owner)) {
-        const bool visible = owner_is_visible(request, &owner);
+    json_member_bool(out, "Locked", !uuid_is_zero(&entry->session));
+    if (owner_find(request, txn, entry->key, &owner)) {
+        const struct harm_change deletion = {HARM_DELETE, owner.suffix, SLICE_EMPTY};
+        const bool visible = owner.target.visible;
 
         if (visible || caller_may(&request->caller, RESOURCE_KEY, entry->key, ACCESS_WRITE)) {
-            json_member_string(out, "Cluster", patroni_name_of(owner.leader_key));
+            json_member_string(out, "Cluster", patroni_name_of(owner.target.leader_key));
         }
         if (visible) {
-            json_member_bool(out, "Running", locked || owner_runs(txn, &owner));
+            json_member_bool(out, "Running", harm_decide(&owner.target.cluster, &deletion) != NULL);
         }
     }
     buffer_append_char(out, '}');

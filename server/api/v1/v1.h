@@ -137,6 +137,7 @@ extern const struct http_route v1_routes_health[];
 extern const struct http_route v1_routes_internal[]; /* endpoints that only client agents call */
 extern const struct http_route v1_routes_journal[];
 extern const struct http_route v1_routes_ui_keys[];
+extern const struct http_route v1_routes_harm[];
 extern const struct http_route v1_routes_kv[];
 extern const struct http_route v1_routes_misc[]; /* endpoints with fixed responses */
 extern const struct http_route v1_routes_operator[];

@@ -118,6 +118,14 @@ static bool number_parse(const char *text, bool negative, uint64_t *out)
     return digits[0] >= '0' && digits[0] <= '9' && *end == 0 && errno == 0;
 }
 
+bool cli_reject_value(const char *name, enum cli_kind kind, const char *value, struct errmsg *err)
+{
+    const bool lacks_unit = kind == CLI_DURATION && duration_lacks_unit(slice_from_text(value));
+
+    return errmsg_fail(err, "invalid value \"%.100s\" for flag -%s: %s", value, name,
+                       lacks_unit ? DURATION_LACKS_UNIT : "parse error");
+}
+
 static bool option_check(const struct cli_option *option, const char *value, struct errmsg *err)
 {
     uint64_t number;
@@ -152,11 +160,7 @@ static bool option_check(const struct cli_option *option, const char *value, str
         }
         break;
     }
-    if (!good) {
-        return errmsg_fail(err, "invalid value \"%.100s\" for flag -%s: parse error", value,
-                           option->name);
-    }
-    return true;
+    return good || cli_reject_value(option->name, option->kind, value, err);
 }
 
 bool cli_parse(struct cli_call *call, const struct cli_command *command, int argc, char **argv,
@@ -470,6 +474,12 @@ static int failure_status(const struct cli_command *command)
     return command != NULL && command->monitors ? CLI_STATUS_UNKNOWN : 1;
 }
 
+/* Under Consul's name, Consul's commands keep their exact output. */
+static bool adds_advice(const struct cli_call *call)
+{
+    return call->native || strcmp(cli_name, "consul") != 0;
+}
+
 /* Parses and checks the command line. Prints an error and returns false if it is invalid. */
 static bool command_prepare(struct cli_call *call, const struct cli_command *command, int argc,
                             char **argv)
@@ -481,6 +491,11 @@ static bool command_prepare(struct cli_call *call, const struct cli_command *com
     } else if (command->arguments_max != CLI_ARGUMENTS_ANY && call->argc > command->arguments_max) {
         (void)cli_fail("Too many arguments (expected %d, got %d)", command->arguments_max,
                        call->argc);
+        if (adds_advice(call)) {
+            (void)cli_fail("The word \"%.100s\" is unexpected. Quote a value that has blanks, "
+                           "write a switch as -name=false, and put options before arguments.",
+                           call->argv[command->arguments_max]);
+        }
     } else if (!command->local && !cli_client_check(call, &err)) {
         (void)cli_fail("Error connecting to Consul agent: %s", err.text);
     } else {
@@ -502,8 +517,7 @@ static int command_run(struct cli_call *call, const struct cli_command *command,
     }
     const int status = command->run(call);
 
-    /* Under Consul's name, Consul's commands keep their exact output. */
-    if (call->native || strcmp(cli_name, "consul") != 0) {
+    if (adds_advice(call)) {
         cli_suggest_remedy(status != 0);
     }
     return status;

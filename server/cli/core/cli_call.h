@@ -135,6 +135,9 @@ struct cli_call cli_call_without(const struct cli_call *call, const char *name);
 bool cli_parse(struct cli_call *call, const struct cli_command *command, int argc, char **argv,
                struct errmsg *err);
 
+/* Puts the error for an invalid `value` of the option `name` into `err`. Returns false. */
+bool cli_reject_value(const char *name, enum cli_kind kind, const char *value, struct errmsg *err);
+
 /* Prints the command's help text to `out`. */
 void cli_help(const struct cli_call *call, FILE *out);
 /* Prints an error message and a newline to stderr, as cli_vfprintf() does. Returns 1, for use as

@@ -300,7 +300,11 @@ static int client_read_token(const char *path, char *out, struct errmsg *err)
         errno = error;
         return errmsg_set_errno(err, -1, "Error loading token file: open %.200s", path);
     }
-    return client_copy_token(buffer_slice(&text), path, out, err);
+    if (client_copy_token(buffer_slice(&text), path, out, err) != 0) {
+        return -1;
+    }
+    /* The command would go on with another token, or with none. */
+    return out[0] != 0 ? 0 : errmsg_set(err, -1, "Error loading token file: %.200s is empty", path);
 }
 
 /* Copies the ACL token to `out`, or an empty string if there is none. As in Consul 1.15, the order
@@ -312,13 +316,11 @@ static int client_token(const struct cli_call *call, char *out, struct errmsg *e
         client_setting(call, "token-file", given ? NULL : "CONSUL_HTTP_TOKEN_FILE");
     char path[PATH_MAX + 1];
 
-    out[0] = 0;
-    if (client_path(file, path) != NULL && client_read_token(path, out, err) != 0) {
-        return -1;
+    if (client_path(file, path) != NULL) {
+        return client_read_token(path, out, err);
     }
-    return out[0] != 0 ? 0
-                       : client_copy_token(client_setting(call, "token", "CONSUL_HTTP_TOKEN"),
-                                           given ? "-token" : "CONSUL_HTTP_TOKEN", out, err);
+    return client_copy_token(client_setting(call, "token", "CONSUL_HTTP_TOKEN"),
+                             given ? "-token" : "CONSUL_HTTP_TOKEN", out, err);
 }
 
 /* Returns true if the request goes to the local agent and stays in its datacenter. Another port on
@@ -579,6 +581,24 @@ static int client_fail_status(struct errmsg *err, const struct cli_response *res
                       (int)(body.size < 400 ? body.size : 400), body.data);
 }
 
+/* Like client_fail_status, for a status 404 that a wrong address may have caused. */
+static int client_fail_path(struct errmsg *err, const struct buffer *target,
+                            const struct cli_response *response)
+{
+    const struct slice path = slice_before(buffer_slice(target), '?');
+    const struct slice body = text_trim(slice_before(buffer_slice(&response->body), '\n'));
+
+    return errmsg_set(err, -1,
+                      "Unexpected response code: 404 (%.*s) for the path %.*s. " CLI_WRONG_PATH,
+                      (int)(body.size < 200 ? body.size : 200), body.data,
+                      (int)(path.size < 120 ? path.size : 120), path.data);
+}
+
+bool cli_found_nothing(const struct cli_response *response)
+{
+    return response->status == 404 && response->index != 0;
+}
+
 static int client_send(const struct cli_call *call, const struct cli_endpoint *endpoint,
                        const struct cli_request *request, const char *token,
                        struct cli_response *out, struct errmsg *err)
@@ -607,6 +627,10 @@ static int client_send(const struct cli_call *call, const struct cli_endpoint *e
         rc = client_fail_status(err, out);
         client_tls_advice = "This port serves HTTPS. Set CONSUL_HTTP_SSL=true, and set "
                             "CONSUL_CACERT to the file of the agent's CA.";
+    } else if (out->status == 404 && !cli_found_nothing(out) &&
+               (endpoint->prefix[0] != 0 ||
+                slice_starts_with(slice_from_text(request->path), SLICE_LITERAL("/v1/kv/")))) {
+        rc = client_fail_path(err, &target, out);
     } else if (out->status != 200) {
         rc = client_fail_status(err, out);
     }
@@ -650,7 +674,7 @@ static bool client_lists_nothing(const char *path, const struct cli_response *re
 {
     const struct slice body = buffer_slice(&response->body);
 
-    if (response->status == 404) {
+    if (cli_found_nothing(response)) {
         return strstr(path, "?recurse") != NULL || strstr(path, "?keys") != NULL;
     }
     return slice_starts_with(body, SLICE_LITERAL("[]")) ||
@@ -774,7 +798,7 @@ json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned s
 
     if (cli_send(call, &request, response, err) == 0) {
         root = cli_parse_response(path, buffer_slice(&response->body), err);
-    } else if (response->status == 404) {
+    } else if (cli_found_nothing(response)) {
         root = json_array();
         err->text[0] = 0;
     }

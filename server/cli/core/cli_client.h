@@ -58,16 +58,25 @@ struct cli_response {
     int status;
     uint64_t index; /* value of X-Consul-Index, or 0 if absent */
     struct buffer body;
+    bool unreachable;      /* No connection could be made, so nothing was sent. */
+    bool timed_out;        /* The peer was silent for the request's `silence_s`. */
     bool handshake_failed; /* The port accepted the connection, but the TLS handshake failed. */
     bool denies;           /* The response says that ACLs deny by default. */
 };
 
+/* Ends the error for a status 404 that a path in the agent's address may have caused. */
+#define CLI_WRONG_PATH "The agent's address may be wrong. It must not include /v1"
+
+/* Returns true if the response says that the requested records do not exist. An unknown path gives
+ * the same status 404, but no index. */
+bool cli_found_nothing(const struct cli_response *response);
+
 /* Sends a GET request, which may be a blocking query, and parses the JSON response. `silence_s` is
  * the inactivity timeout in seconds (0 means CLI_TIMEOUT_S). Stores the status and index in
  * `response`, but leaves response->body empty. Returns a value to release with json_decref(), or
- * NULL with a message in `err`. A 404 response yields an empty array. The "Flags" of KV entries are
- * converted to strings, because they can exceed jansson's integer range. A NUL in the name of a
- * member becomes U+FFFD. */
+ * NULL with a message in `err`. If cli_found_nothing, the value is an empty array. The "Flags" of
+ * KV entries are converted to strings, because they can exceed jansson's integer range. A NUL in
+ * the name of a member becomes U+FFFD. */
 json_t *cli_fetch_next(const struct cli_call *call, const char *path, unsigned silence_s,
                        struct cli_response *response, struct errmsg *err);
 
@@ -179,6 +188,8 @@ void cli_show_warnings(bool shown);
 /* Prints JSON, or other text that consists of lines, to stdout. On a terminal, it escapes control
  * characters other than newlines and tabs. Returns false if the text could not be written. */
 bool cli_print_lines(struct slice text);
+/* Like cli_print_lines(), but also escapes newlines and tabs, so the text cannot begin a line. */
+bool cli_print_bytes(struct slice text);
 /* Like cli_vfprintf(), but breaks long lines between words if the stream is a terminal. The output
  * must begin at the start of a line. Write errors are ignored. */
 void cli_print_wrapped(FILE *stream, const char *format, va_list arguments)

@@ -70,7 +70,7 @@ bool cli_fetch_each(const struct cli_call *call, const char *path,
     const int fd = cli_download(call, request, &response, err);
 
     buffer_deinit(&response.body);
-    if (fd < 0 && response.status == 404) {
+    if (fd < 0 && cli_found_nothing(&response)) {
         err->text[0] = '\0'; /* The list is empty. */
         return true;
     }

@@ -328,6 +328,7 @@ static int exchange_run(struct exchange *exchange, struct slice head)
     exchange->responded = false;
     exchange->file_bytes = 0;
     if (!exchange->connected && exchange_connect(exchange) != 0) {
+        exchange->response->unreachable = true;
         return -1;
     }
     http_response_begin(&exchange->parser, false, SIZE_MAX / 2, UINT64_MAX);
@@ -471,6 +472,7 @@ int cli_exchange(struct slice head, const struct cli_request *request,
     exchange->err = err;
     const int rc = exchange_run(exchange, head);
 
+    response->timed_out = rc != 0 && exchange->status == UV_ETIMEDOUT;
     if (rc != 0 || !exchange_stays_open(exchange)) {
         cli_disconnect();
     } else {

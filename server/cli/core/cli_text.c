@@ -131,7 +131,7 @@ void cli_show_warnings(bool shown)
     }
 }
 
-bool cli_print_lines(struct slice text)
+static bool print_visible(struct slice text, bool lines)
 {
     struct buffer out = {0};
 
@@ -139,13 +139,23 @@ bool cli_print_lines(struct slice text)
         return fwrite(text.data, 1, text.size, stdout) == text.size;
     }
     for (size_t at = 0; at < text.size;) {
-        if (text.data[at] == '\n' || text.data[at] == '\t') {
+        if (lines && (text.data[at] == '\n' || text.data[at] == '\t')) {
             buffer_append_char(&out, text.data[at++]);
         } else {
             put_visible(&out, text, &at);
         }
     }
     return cli_flush(&out);
+}
+
+bool cli_print_lines(struct slice text)
+{
+    return print_visible(text, true);
+}
+
+bool cli_print_bytes(struct slice text)
+{
+    return print_visible(text, false);
 }
 
 /* Returns the blank at which a line of `width` bytes should end, or NULL if there is none or the

@@ -580,7 +580,9 @@ def test_an_import_is_checked_before_its_first_write(server, tmp_path, entry, ca
     [
         ('[{"key": "a"}]'.encode("utf-16"), 1, "kv.json:1:1: the text is UTF-16"),
         ('[{"key": "ä"}]'.encode("latin-1"), 1, "kv.json:1:11: the byte 0xE4 is not UTF-8"),
-        (json.dumps('[{"key": "a"}]'), 1, "found a JSON string"),
+        (json.dumps('[{"key": "a"}]'), 1, "found a JSON string. A template may have encoded it"),
+        ('[{"key": "a", "flags": 1},]', 1, "commas only between items"),
+        ('\ufeff// saved\n[{"key": "a"}]', 1, "JSON has no comments"),
         ('[{"key": "noted", "value": "", "flag": 1}]', 0, 'unknown member "flag" is ignored'),
     ],
 )
@@ -687,6 +689,36 @@ def test_a_file_without_a_secret_creates_no_token(gateway, file):
     assert (done.returncode, requests) == (1, []) and file in done.stderr
 
 
+def test_an_empty_file_does_not_remove_an_agents_token(gateway):
+    done, requests = gateway({}, "acl", "set-agent-token", "agent", "@/dev/null")
+    assert (done.returncode, requests) == (1, []) and "/dev/null is empty" in done.stderr
+    assert json.loads(gateway({}, "acl", "set-agent-token", "agent", "")[1][0][3]) == {"Token": ""}
+
+
+def test_a_duration_without_a_unit_is_named(server, tmp_path):
+    lines = ["agent -dev -retry-interval=30", "agent -dev -hcl=session_ttl_min=30"]
+    lines.append('agent -dev -hcl=check={name="c",ttl=30}')
+    for name in commands():
+        options = re.findall(
+            r"(-[\w-]+)=<duration>", run_program([BINARY, *name.split(), "-h"]).stdout
+        )
+        lines += ["%s %s=30" % (name, option) for option in options if name != "agent"]
+    assert len(lines) > 8
+    for line in lines:
+        done = run(server, tmp_path, *line.split())
+        assert (
+            done.returncode != 0 and "missing unit in duration" in done.stdout + done.stderr
+        ), line
+
+
+def test_a_wrong_path_in_the_address_is_no_empty_store(server):
+    for command in "kv export", "kv get -recurse", "kv get -keys", "kv get":
+        address = "-http-addr=http://%s:%d" % server.endpoint()
+        assert server.cli(*command.split(), address, "unused/").returncode == (command == "kv get")
+        done = server.cli(*command.split(), address + "/v1", "top")
+        assert (done.returncode, done.stdout) == (1, "") and "path /v1/v1/kv/top" in done.stderr
+
+
 @pytest.mark.parametrize("variable", ["CONSUL_HTTP_SSL", "CONSUL_HTTP_SSL_VERIFY"])
 def test_an_unclear_boolean_does_not_disable_tls(gateway, variable):
     for value in ('"true"', "'true'", "yes", "on", "no", "2", "tRUE", "true\u00a0", "true # TLS"):
@@ -704,8 +736,10 @@ def test_an_unclear_boolean_does_not_disable_tls(gateway, variable):
         ("secret\u00a0".encode(), "no-break space"),
         ("\u201csecret\u201d".encode(), "typographic quote"),
         (b"secret" * 1000, "too long"),
+        (b"", "token is empty"),
+        ("\ufeff \r\n".encode(), "token is empty"),
     ],
-    ids=range(7),
+    ids=range(9),
 )
 def test_a_token_that_cannot_be_sent_is_refused(gateway, tmp_path, content, cause):
     (tmp_path / "token").write_bytes(content)
@@ -719,6 +753,7 @@ def test_a_token_that_cannot_be_sent_is_refused(gateway, tmp_path, content, caus
     [
         ("CONSUL_HTTP_TOKEN", "a\r\nX-Other: b", "CONSUL_HTTP_TOKEN:1:2: found a second line"),
         ("CONSUL_HTTP_ADDR", "HOST\u00a0", "no-break space"),
+        ("CONSUL_HTTP_TOKEN_FILE", "/dev/null", "/dev/null is empty"),
     ],
 )
 def test_a_variable_that_cannot_be_sent_is_refused(gateway, variable, value, cause):
@@ -739,7 +774,7 @@ def test_a_command_fails_if_its_output_cannot_be_written(server, redirection):
 
 
 @contextlib.contextmanager
-def scripted_agent(choose):
+def scripted_agent(choose, status_of_post=501):
     """Yields an address, and the path and client port of each write to it. `choose` returns how to
     respond to the next request: a body, and "keep", "announce", "close" or "drop"."""
     writes = []
@@ -755,6 +790,9 @@ def scripted_agent(choose):
             if end != "drop":
                 # The end of the connection arrives together with the response.
                 self.connection.sendall(head.encode() + body, socket.MSG_MORE * (end == "close"))
+
+        def do_POST(self):
+            self.send_error(status_of_post)
 
         def do_PUT(self):
             self.rfile.read(int(self.headers["Content-Length"]))
@@ -781,6 +819,14 @@ def test_a_command_keeps_its_connection_and_never_repeats_a_write(dice):
         count = 200 if dropped is None else dropped + 1
         assert [path for path, _ in writes] == ["/v1/kv/" + key for key in keys[:count]]
         assert len({port for _, port in writes}) <= 1 + count // 2
+
+
+@pytest.mark.parametrize("status", [404, 501])
+def test_a_command_proceeds_if_the_agent_cannot_check_it(status):
+    """Consul lacks the endpoint, and earlier releases of Proconsul reject it."""
+    with scripted_agent(lambda: (b"true", "keep"), status) as (address, writes):
+        done = run_program([BINARY, "kv", "put", address, "service/shop/leader"])
+    assert (done.returncode, len(writes)) == (0, 1) and "version 1.4.0 or later" in done.stderr
 
 
 @pytest.mark.parametrize("indent", [None, 4])

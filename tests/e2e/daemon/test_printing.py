@@ -241,9 +241,15 @@ def test_data_is_harmless_on_a_terminal_and_exact_in_a_pipe(hostile):
         cases = fill(server, hostile)
         for command, arguments, form, name in cases:
             check(form, name, command.split() + arguments, *elsewhere.get(command, where))
-        value = hostile("value")
-        server.put("value", value.encode())
-        assert on_terminal(["kv", "get", "value"], *where) == value + "\n"
+        value = hostile("value\0").encode() + b"\x9b0m"
+        server.put("value", value)
+        for options in [], ["-recurse"], ["-detailed"]:
+            words = ["kv", "get", *options, "value"]
+            assert run(words, *where).endswith(value + b"\n")
+            shown = on_terminal(words, *where)
+            # Only a value that is printed alone keeps its lines.
+            assert ("\nFORGED" in shown) == ("\tFORGED" in shown) == (not options)
+            check_harmless(words, shown if options else re.sub("[\n\t]", "", shown), "value\\x00")
         exported = json.loads(run(["kv", "export", "k/"], *where))
         assert {entry["flags"] for entry in exported} == {2**64 - 1}
     # A new command needs a case, or a place in one of the lists.
@@ -291,6 +297,41 @@ def test_every_command_prints_an_error_harmlessly(hostile, tmp_path):
             words = (name + " " + ARGUMENTS.get(name, "").replace("{address}", address)).split()
             check_harmless(words, on_terminal(words, address, tmp_path), "oops")
         assert body in run(["members"], address, tmp_path)
+
+
+def test_no_command_takes_an_unknown_path_for_an_empty_result(tmp_path):
+    """A missing record has the header X-Consul-Index, and an unknown path has not."""
+    commands_and_more = set(commands()) | {"kv get -recurse", "kv get -keys", "kv delete -recurse"}
+    with fake_agent(lambda _: (404, b"")) as address:
+        env = os.environ | {"CONSUL_HTTP_ADDR": "http://%s/v1" % address}
+        # A watch reports the error and tries again.
+        for name in sorted(commands_and_more - names(",".join([LOCAL, FROM_FILES, "watch"]))):
+            words = (name + " " + ARGUMENTS.get(name, "").replace("{address}", address)).split()
+            done = run_program([BINARY, *words], env=env, cwd=tmp_path)
+            assert done.returncode != 0 and "must not include /v1" in done.stderr, (name, done)
+
+
+def test_no_command_drops_a_stray_word_or_the_options_after_it(tmp_path, dice):
+    """Each command gets one word more than its usage allows, and then changes nothing."""
+    requests = []
+    # These take any number of words, which are files, hosts or another program's command line.
+    lists = "exec, lock, services deregister, services register, site rotate, validate, watch"
+    with fake_agent(lambda path: requests.append(path) or (200, b"true")) as address:
+        env = os.environ | {"CONSUL_HTTP_ADDR": address}
+        lines = ["services register -port=80 web.json", "maint -enable -reason new disk -service x"]
+        lines.append("operator autopilot set-config -cleanup-dead-servers false -min-quorum 3")
+        for name in sorted(set(commands()) - names(lists + ", login, logout")):
+            usage = run_program([BINARY, *name.split(), "-h"]).stdout.partition("\n")[0]
+            wanted = [word for word in usage.split()[2 + len(name.split()) :] if "-" not in word]
+            words = ["x" for word in wanted if word != "[options]"]
+            stray = "-wan" if name == "join" else dice.choice(["false", "stray", "0", "-"])
+            lines.append(" ".join([name, "-name=e" * (name == "event"), *words, stray]))
+        for line in lines:
+            done = run_program([BINARY, *line.split()], env=env, cwd=tmp_path)
+            assert done.returncode != 0 and not os.listdir(tmp_path), line
+            assert set(requests) <= {"/v1/agent/self"}, line
+            named = r"(?i)too many|unexpected|node names? must|precede|not both"
+            assert re.search(named, done.stdout.partition("Usage:")[0] + done.stderr), (line, done)
 
 
 def test_no_command_formats_a_string_past_the_filter():

@@ -79,7 +79,7 @@ def explained(site, cause, *subject):
 
 def test_a_manually_deleted_lock_and_a_flapping_check_are_explained(site):
     database = site.databases[3]
-    assert database.agent.cli("kv", "delete", leader_key(database)).returncode == 0
+    assert database.agent.cli("kv", "delete", "-force", leader_key(database)).returncode == 0
     assert "came from 10.213.77.254, through agent db-14" in explained(
         site, "deleted", leader_key(database)
     )

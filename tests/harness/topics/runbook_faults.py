@@ -427,7 +427,7 @@ def patroni_token(site: RunbookSite) -> None:
 @fault("name-missing", "NXDOMAIN", "is in maintenance mode", "kernel update")
 def maintenance_mode(site: RunbookSite) -> None:
     """The application cannot connect."""
-    site.manage("db-11", "maint -enable -reason 'kernel update'")
+    site.manage("db-11", "maint -enable -force -reason 'kernel update'")
     site.run("app-21", "systemctl restart pgbouncer")
 
 

@@ -180,6 +180,7 @@ proconsul_simulation(sim_site_size system site_sim --fault size --check voter,ex
 # Five servers with min_quorum, of which one is replaced while another is down.
 proconsul_simulation(sim_site_size_minimum system site_sim --fault size --check voter,exit,state --seed 9)
 proconsul_simulation(sim_site_size_full deep site_sim --fault size --check voter,exit,state --first 10 --seeds 15)
+proconsul_simulation(sim_site_removal system site_sim --fault removal --check voter,exit,state --seeds 3)
 proconsul_simulation(sim_site_acl deep site_sim --acl --rule on --first 25 --seeds 6)
 # In this seed, the agents still list a former server as alive after all servers were rebuilt.
 proconsul_simulation(sim_site_rebuilt deep site_sim --seed 1097)

@@ -410,7 +410,7 @@ void daemon_drain(void *context)
     daemon_stop_monitor(daemon);
     daemon_stop_doctor(daemon);
     http_server_drain(daemon->http, DAEMON_DRAIN_MS_MAX, daemon_end_loop, daemon);
-    v1_left(&daemon->v1);
+    v1_left(&daemon->v1, daemon->leaving ? NULL : "a signal has stopped it first");
     /* End the blocking queries that the agent serves itself, such as /v1/event/list. */
     if (daemon->agent != NULL) {
         agent_wake_soon(daemon->agent);
@@ -479,6 +479,11 @@ static void daemon_on_signal(uv_signal_t *handle, int signal_number)
         return;
     }
     log_write(LOG_INFO, "agent", "Caught: signal=%s", interrupt ? "interrupt" : "terminated");
+    if (daemon->resigning && daemon->held_signal == 0) {
+        daemon->held_signal = signal_number;
+        log_write(LOG_INFO, "agent", "asking to leave the site; send another signal to stop now");
+        return;
+    }
     /* During the wait for Patroni, a request to leave sends a signal too. */
     if (daemon->stopping || (life->release != NULL && !daemon->leaving)) {
         daemon_stop_signalled(life);

@@ -38,6 +38,9 @@ struct daemon_role {
      * called at shutdown, and also if `start` fails. */
     int (*start)(void *context, struct errmsg *err);
     void (*stop)(void *context);
+    /* Finds out whether the node may leave the cluster, and calls daemon_leave_decided later. May be
+     * NULL if it always may. */
+    void (*resign)(void *context);
     /* Begins a graceful shutdown. daemon->leaving says whether the node is leaving the cluster
      * permanently. The role must call daemon_drain once it has notified the other nodes. */
     void (*end)(void *context);
@@ -170,6 +173,8 @@ struct daemon {
     char lost_address[INET6_ADDRSTRLEN];
     bool behind_nat; /* advertise_addr was no address of this host at the start */
     bool leaving;    /* the node is leaving the cluster permanently */
+    bool resigning;  /* The role's `resign` is in progress. */
+    int held_signal; /* a signal to stop that has arrived meanwhile, or 0 */
     /* The configuration says to leave after this signal. A server does so only if it is surplus. */
     bool asked_to_leave;
     bool awaits_decision; /* A stopping server waits to learn that, and still needs its `tick`. */
@@ -188,6 +193,9 @@ void daemon_tick(struct daemon *daemon);
 /* Arranges for the event loop to stop when the HTTP requests in progress have finished, or after
  * five seconds at the latest. Does not block. `context` is the daemon. */
 void daemon_drain(void *context);
+/* Ends a request to leave the cluster. Begins the shutdown if `failure` is NULL, and otherwise
+ * reports that text to the clients that have asked. `context` is the daemon. */
+void daemon_leave_decided(void *context, const char *failure);
 
 /* Rereads the configuration, as on SIGHUP, and applies the services, checks, log level, limits,
  * credentials, watches and the role's own settings. Returns 0 on success. On failure, logs the

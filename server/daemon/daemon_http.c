@@ -9,17 +9,43 @@
 #include "server/daemon/daemon_internal.h"
 #include "server/net/hosts_file.h"
 
+void daemon_leave_decided(void *context, const char *failure)
+{
+    struct daemon *daemon = context;
+    int signal_number = daemon->held_signal;
+
+    daemon->resigning = false;
+    daemon->held_signal = 0;
+    /* A signal during the shutdown would end the process immediately. */
+    if (daemon->stopping) {
+        return;
+    }
+    if (failure == NULL) {
+        daemon->leaving = true;
+        signal_number = SIGTERM;
+    } else {
+        log_write(LOG_WARN, "agent", "refusing to leave the site: %s", failure);
+        v1_left(&daemon->v1, failure);
+    }
+    if (signal_number != 0) {
+        (void)kill(getpid(), signal_number); /* daemon_on_signal starts the shutdown. */
+    }
+}
+
 static bool http_on_leave(void *context)
 {
     struct daemon *daemon = context;
 
-    /* Leave the cluster by sending SIGTERM to this process. Do that only if shutdown has not begun,
-     * because a second signal would end the process immediately. */
-    if (!daemon->leaving && !daemon->stopping) {
-        daemon->leaving = true;
-        (void)kill(getpid(), SIGTERM); /* daemon_on_signal starts the shutdown. */
+    if (daemon->leaving || daemon->resigning || daemon->stopping) {
+        return daemon->leaving || daemon->resigning;
     }
-    return daemon->leaving;
+    if (daemon->role->resign != NULL) {
+        daemon->resigning = true;
+        daemon->role->resign(daemon);
+    } else {
+        daemon_leave_decided(daemon, NULL);
+    }
+    return true;
 }
 
 int daemon_start_events(struct daemon *daemon, struct errmsg *err)

@@ -369,8 +369,16 @@ static void health_submit(struct http_request *request, struct operator_call *ca
 static void autopilot_health(struct http_request *request)
 {
     static struct operator_call responded = {health_on_response};
+    struct uuid id;
 
-    health_submit(request, &responded);
+    if (!http_has_param(request, "without")) {
+        health_submit(request, &responded);
+    } else if (uuid_parse(http_param_value(request, "without"), &id)) {
+        operator_submit(request, CONSENSUS_HEALTH, slice_from_text(uuid_text(&id).text),
+                        &responded);
+    } else {
+        http_reply_error(request, 400, "Bad request: ?without needs the ID of a server");
+    }
 }
 
 /* --- Autopilot state, which is the health in the format of Consul 1.9 and later --- */

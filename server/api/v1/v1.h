@@ -82,8 +82,8 @@ struct v1 {
     /* Changes the ACL token that this agent uses for the purpose `use`. The caller has validated
      * `secret` with acl_secret_valid. */
     int (*set_token)(void *context, enum acl_use use, struct slice secret, struct errmsg *err);
-    /* Makes this agent leave the cluster and stop, and call v1_left in between. Returns false if
-     * the agent is already stopping without a leave. */
+    /* Makes this agent leave the cluster and stop, unless the cluster needs it. v1_left is called
+     * later in either case. Returns false if the agent is already stopping without a leave. */
     bool (*leave)(void *context);
     void *leaves; /* The first request that waits for v1_left, or NULL. */
     void (*read_metrics)(
@@ -214,8 +214,8 @@ void v1_feed(struct http_request *request);
 /* Appends one page of a node's records for a client agent, as described in internal_node.c. */
 void v1_put_node_page(struct http_request *request, struct store_txn *txn, struct buffer *out);
 
-/* Responds to the requests that wait for this agent to leave the cluster. Call it directly after
- * http_server_drain. */
-void v1_left(struct v1 *v1);
+/* Responds to the requests that wait for this agent to leave the cluster. If it has left, pass
+ * NULL, directly after http_server_drain. Otherwise `failure` says why it has not. */
+void v1_left(struct v1 *v1, const char *failure);
 
 #endif

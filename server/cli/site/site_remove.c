@@ -295,12 +295,11 @@ static bool locks_check(struct site *site, const char *name)
     return true;
 }
 
-/* Checks that the other voters have a healthy majority among themselves. Adds the health records of
- * the servers that have this name to `peers`. */
-static bool quorum_check(struct site *site, const char *name, json_t *peers)
+/* Adds the health records of the servers that have this name to `peers`. */
+static bool peers_find(struct site *site, const char *name, json_t *peers)
 {
-    size_t voters = 0, healthy = 0, i;
     json_t *health = NULL, *server;
+    size_t i;
 
     /* The status is 429 if any server is unhealthy. */
     if (!request(site, "GET", "/v1/operator/autopilot/health", "", 429, &health)) {
@@ -310,16 +309,24 @@ static bool quorum_check(struct site *site, const char *name, json_t *peers)
     {
         if (strcmp(json_get_text(server, "Name"), name) == 0) {
             (void)json_array_append(peers, server);
-        } else if (json_is_true(json_object_get(server, "Voter"))) {
-            voters++;
-            healthy += json_is_true(json_object_get(server, "Healthy"));
         }
     }
-    return json_array_size(peers) == 0 || healthy > voters / 2 ||
-           site_error(site,
-                      "The quorum needs %s, because only %zu of the %zu other voters are healthy. "
-                      "Add a server, or repair or remove the unhealthy ones first",
-                      name, healthy, voters);
+    return true;
+}
+
+/* Asks the leader whether it would remove `peers`, before the host loses its tokens. */
+static bool peers_check(struct site *site, const json_t *peers)
+{
+    bool good = true;
+
+    for (size_t i = 0; good && i < json_array_size(peers); i++) {
+        const char *path = site_format(site, "/v1/operator/autopilot/health?without=%s",
+                                       json_get_text(json_array_get(peers, i), "ID"));
+        json_t *health = NULL;
+
+        good = request(site, "GET", path, "", 429, &health);
+    }
+    return good;
 }
 
 /* A server cannot finish its own removal, because it then has no leader. */
@@ -363,7 +370,7 @@ static bool node_remove(struct site *site, const char *name)
         json_t *peers = site_keep(site, json_array());
 
         (void)sleep((unsigned)attempt);
-        good = quorum_check(site, name, peers) && peers_remove(site, peers) &&
+        good = peers_find(site, name, peers) && peers_remove(site, peers) &&
                request(site, "PUT", "/v1/catalog/deregister", node, 200, NULL);
     }
     /* The status is 500 if gossip does not know the host. */
@@ -418,7 +425,7 @@ bool site_remove(struct site *site)
         return site_error(site, "The site has no host \"%s\". Give the name of one host", name);
     }
     servers_forget(site, name);
-    if ((is_online(site) && !quorum_check(site, name, peers)) ||
+    if ((is_online(site) && (!peers_find(site, name, peers) || !peers_check(site, peers))) ||
         (json_array_size(peers) > 0 && !connection_check(site, name)) ||
         (is_careful(site) && !locks_check(site, name))) {
         return false;

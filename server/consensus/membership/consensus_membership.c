@@ -59,22 +59,12 @@ static struct raft_server *membership_find_server(struct raft_configuration *con
     return NULL;
 }
 
-static size_t membership_voters(const struct raft_configuration *configuration)
-{
-    size_t voters = 0;
-
-    for (size_t i = 0; i < configuration->count; i++) {
-        voters += configuration->servers[i].voter ? 1 : 0;
-    }
-    return voters;
-}
-
 int consensus_membership_remove(struct consensus *consensus, raft_id id)
 {
     struct raft_configuration next = *raft_configuration(consensus->raft);
     struct raft_server *server = membership_find_server(&next, id);
 
-    if (server == NULL || (server->voter && membership_voters(&next) == 1)) {
+    if (server == NULL || (server->voter && consensus_configuration_voters(&next) == 1)) {
         return RAFT_EINVAL;
     }
     const size_t behind = next.count - (size_t)(server - next.servers) - 1;
@@ -82,7 +72,7 @@ int consensus_membership_remove(struct consensus *consensus, raft_id id)
     next.count--;
     memset(&next.servers[next.count], 0, sizeof(next.servers[next.count]));
     assert(membership_find_server(&next, id) == NULL);
-    assert(membership_voters(&next) > 0);
+    assert(consensus_configuration_voters(&next) > 0);
     return membership_propose(consensus, &next);
 }
 
@@ -198,10 +188,11 @@ static bool membership_responds(const struct consensus *consensus, raft_id id)
            consensus_peer_status_is_recent(consensus, consensus_peer_status_of(consensus, id));
 }
 
-/* Removes one server that has left the cluster. The leader does not remove itself here;
- * consensus_leave does that. A server that still responds stays, because blocked gossip may have
- * missed its return. With ACLs, a forged leave must not remove one that merely restarts. */
-static bool membership_remove_left(struct consensus *consensus)
+/* Returns a server that has left the cluster and should be removed, or 0. The leader does not remove
+ * itself here; consensus_resign does that. A server that still responds stays, because blocked
+ * gossip may have missed its return. With ACLs, a forged leave must not remove one that merely
+ * restarts. */
+static raft_id membership_find_left(struct consensus *consensus)
 {
     const struct raft_configuration *configuration = raft_configuration(consensus->raft);
 
@@ -213,12 +204,34 @@ static bool membership_remove_left(struct consensus *consensus)
 
         if (left && server->id != consensus->id && !membership_responds(consensus, server->id) &&
             (consensus_acl_restrictions(consensus) == 0 ||
-             consensus_autopilot_is_dead(consensus, server->id)) &&
-            membership_take_out(consensus, server, "removing a server that left")) {
-            return true;
+             consensus_autopilot_is_dead(consensus, server->id))) {
+            return server->id;
         }
     }
-    return false;
+    return 0;
+}
+
+/* Removes one server that has left the cluster. It may be only restarting or paused, and the site
+ * then needs its vote to recover. Returns true if no other change may be proposed now. */
+static bool membership_remove_left(struct consensus *consensus)
+{
+    struct consensus_admission *admission = &consensus->admission;
+    const raft_id id = membership_find_left(consensus);
+
+    if (id != admission->left_id) {
+        admission->left_id = id;
+        admission->left_probe = (struct consensus_majority_probe){0};
+    }
+    if (id == 0) {
+        return false;
+    }
+    const enum consensus_majority majority =
+        consensus_majority_without(consensus, id, &admission->left_probe);
+
+    return majority == MAJORITY_UNKNOWN ||
+           (majority == MAJORITY_REMAINS &&
+            membership_take_out(consensus, consensus_server(consensus, id),
+                                "removing a server that left"));
 }
 
 /* Proposes a server's new name or address. Returns false if the configuration is already up to

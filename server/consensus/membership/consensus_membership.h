@@ -5,6 +5,7 @@
 
 #include "raft/raft.h"
 #include "server/consensus/consensus.h"
+#include "server/consensus/membership/consensus_majority.h"
 #include "server/gossip/membership.h"
 
 enum {
@@ -22,6 +23,9 @@ struct consensus_admission {
     /* Servers that left and that gossip has already forgotten, as after `force-leave -prune`. All
      * servers keep this list, because the leader may change. Unused elements are 0. */
     raft_id pruned[RAFT_SERVERS_MAX];
+    /* the check before the removal of a server that has left, and that server or 0 */
+    struct consensus_majority_probe left_probe;
+    raft_id left_id;
     uint64_t removed_log_ms; /* when the refusal of a removed host may be logged again */
     bool too_many_logged;    /* the warning about too many servers was logged */
     /* when the refusal to add a server of another cluster was last logged */
@@ -32,7 +36,8 @@ struct consensus_admission {
  * change that adds, promotes, updates or removes a server. */
 void consensus_membership_sweep(struct consensus *consensus, uint64_t now_ms);
 /* Proposes a configuration without server `id`. Returns RAFT_OK, RAFT_EINVAL if the server is
- * unknown or is the last voter, or another error of RAFT_EVENT_PROPOSE. */
+ * unknown or is the last voter, or another error of RAFT_EVENT_PROPOSE. Unless the server is
+ * known to be dead, consensus_majority_without must have allowed this. */
 int consensus_membership_remove(struct consensus *consensus, raft_id id);
 /* Returns true if this server leads, and `id` is a non-voter in its committed configuration. If
  * `id` is a voter, proposes to make it a non-voter, unless another change is in progress. */

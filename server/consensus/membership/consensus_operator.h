@@ -7,12 +7,15 @@
 
 #include "raft/raft.h"
 #include "server/consensus/consensus.h"
+#include "server/consensus/membership/consensus_majority.h"
 
 enum {
     CONSENSUS_OPERATE_BYTES_MAX = 1024, /* longest argument of an operator request */
     /* The leader refuses forwarded operator requests while this many are in progress. */
     CONSENSUS_REQUESTS_MAX = 256,
     CONSENSUS_LEAVE_NOTICE_MS = 250, /* time for the agents of a leaving server to find another */
+    /* A leader gets this much more time for a request that needs consensus_majority_without. */
+    CONSENSUS_PROBED_MS = CONSENSUS_MAJORITY_LAG_MS + 2000,
     /* A server that stops with leave_on_terminate waits this long for the leader's decision. */
     CONSENSUS_TERMINATE_MS = 5000,
     /* The same for a server that knows that it is surplus. Its removal can take an election and
@@ -41,8 +44,8 @@ struct consensus_request {
     uint64_t start_ms;
     raft_id sent_to;
     uint64_t term;
-    uint64_t probed_leadership; /* in which the entry at `index` was proposed as a probe, or 0 */
     uint64_t index;
+    struct consensus_majority_probe probe;
     size_t argument_size;
     char argument[];
 };
@@ -50,8 +53,10 @@ struct consensus_request {
 /* Requests from operators that are in progress. */
 struct consensus_operators {
     TAILQ_HEAD(, consensus_request) requests;
-    void (*left_done)(void *context); /* called when this server has left the cluster */
+    void (*left_done)(void *context); /* of consensus_leave_if_surplus */
     void *left_context;
+    void (*resigned_done)(void *context, const char *failure); /* of consensus_resign, or NULL */
+    void *resigned_context;
     uint64_t leave_ms; /* when CONSENSUS_LEAVE_NOTICE_MS ends, or 0 if this server is not leaving */
     bool terminating;  /* consensus_leave_if_surplus has been called */
     bool was_surplus;  /* this server has found itself surplus since that call */

@@ -67,3 +67,13 @@ struct raft_server *consensus_configuration_add(struct raft_configuration *confi
     configuration->count++;
     return &configuration->servers[at];
 }
+
+size_t consensus_configuration_voters(const struct raft_configuration *configuration)
+{
+    size_t voters = 0;
+
+    for (size_t i = 0; i < configuration->count; i++) {
+        voters += configuration->servers[i].voter ? 1 : 0;
+    }
+    return voters;
+}

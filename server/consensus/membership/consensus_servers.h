@@ -24,5 +24,7 @@ bool consensus_server_info(const struct raft_server *server, struct consensus_se
 struct raft_server *consensus_configuration_add(struct raft_configuration *configuration,
                                                 const struct uuid *node_id, const char *name,
                                                 const char *endpoint);
+/* Returns the number of voters. */
+size_t consensus_configuration_voters(const struct raft_configuration *configuration);
 
 #endif

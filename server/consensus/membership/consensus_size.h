@@ -1,7 +1,7 @@
 #ifndef SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_SIZE_H
 #define SERVER_CONSENSUS_MEMBERSHIP_CONSENSUS_SIZE_H
 
-/* The rules by which autopilot and leave_on_terminate remove voters. Operators are exempt. */
+/* The rules by which autopilot and leave_on_terminate shrink a site. Operators are exempt. */
 
 #include <stdbool.h>
 #include <stddef.h>

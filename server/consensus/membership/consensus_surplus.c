@@ -9,7 +9,6 @@
 
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/membership/consensus_autopilot.h"
-#include "server/consensus/membership/consensus_handover.h"
 #include "server/consensus/membership/consensus_peer_lookup.h"
 #include "server/consensus/membership/consensus_size.h"
 
@@ -63,24 +62,6 @@ const char *consensus_surplus_refusal(struct consensus *consensus, raft_id id)
         }
     }
     return consensus_size_refusal(&removal);
-}
-
-bool consensus_surplus_is_covered(const struct consensus *consensus, raft_id id, raft_index index,
-                                  uint64_t now_ms)
-{
-    const struct raft_configuration *configuration = raft_configuration(consensus->raft);
-    size_t others = 0, votes = 0;
-
-    for (size_t i = 0; i < configuration->count; i++) {
-        const struct raft_server *other = &configuration->servers[i];
-
-        if (other->voter && other->id != id) {
-            others++;
-            votes += surplus_is_running(consensus, other->id) &&
-                     consensus_server_can_vote(consensus, other, index, now_ms);
-        }
-    }
-    return votes > others / 2;
 }
 
 bool consensus_surplus_size(struct consensus *consensus, uint64_t *intended, size_t *voters)

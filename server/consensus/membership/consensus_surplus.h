@@ -9,10 +9,6 @@
 /* Returns NULL if server `id` is a surplus voter as far as this server knows. Otherwise returns a
  * static text that says why the server must stay. */
 const char *consensus_surplus_refusal(struct consensus *consensus, raft_id id);
-/* Returns whether a majority of the voters other than `id` can vote, and has stored the log up to
- * `index`. Only the leader knows that. */
-bool consensus_surplus_is_covered(const struct consensus *consensus, raft_id id, raft_index index,
-                                  uint64_t now_ms);
 /* Stores the site's intended number of voters, which is 0 if nothing sets it, and the present
  * number. Returns false and stores nothing if this server cannot tell yet, because it lacks the
  * current state or the status of another server. */

@@ -548,6 +548,13 @@ static void server_heartbeat(struct server *server)
     buffer_deinit(&servers);
 }
 
+static void server_resign(void *context)
+{
+    struct server *server = context;
+
+    consensus_resign(server->consensus, daemon_leave_decided, &server->daemon);
+}
+
 static void server_end(void *context)
 {
     struct server *server = context;
@@ -557,7 +564,7 @@ static void server_end(void *context)
         agent_retire(server->daemon.agent); /* It would register again through another server. */
         server->leaves_pending = 2;
         wan_leave(server->wan, server_on_left, server);
-        consensus_leave(server->consensus, server_on_left, server);
+        membership_leave(server->daemon.membership, server_on_left, server);
         http_server_check_fitness(server->daemon.http);
         return;
     }
@@ -641,6 +648,7 @@ int server_run(struct config *config)
                                             .context_bytes = sizeof(struct server),
                                             .start = server_start,
                                             .stop = server_stop,
+                                            .resign = server_resign,
                                             .end = server_end,
                                             .on_member = server_on_member,
                                             .reload = server_reload,

@@ -655,7 +655,7 @@ static struct fault server_faults[] = {
     {"size", fault_size, KIND_ALONE},       {"backup", fault_backup, KIND_ALONE},
     {"names", fault_names, KIND_ALONE},     {"empty", fault_empty, KIND_ALONE},
     {"entries", fault_entries, KIND_ALONE}, {"absence", fault_absence, KIND_ALONE},
-    {"late", fault_late, KIND_ALONE},
+    {"late", fault_late, KIND_ALONE},       {"removal", fault_removal, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last seven run only if they are selected. */
@@ -738,6 +738,10 @@ void fault_prepare(void)
     }
     site.starved = fault != NULL && fault->inject == fault_starve;
     site.starved |= fault != NULL && fault->inject == fault_stutter && site.seed % 4 != 0;
+    if (fault != NULL && fault->inject == fault_removal) {
+        site.size = site.seed % 3 == 1 ? 3 : 5;
+        site.starved = site.seed % 2 == 0;
+    }
     if (fault != NULL && fault->inject == fault_size) {
         site.size = site.seed % 3 == 0 ? 5 : 3;
         site.min_quorum = site.seed % 12 >= 6 ? site.size : 0;

@@ -94,6 +94,8 @@ void fault_fleet(void);
 const struct node *running_leader(void);
 /* Stops and replaces servers, never more than a minority at once, and requires a leader. */
 void fault_size(void);
+/* Breaks a minority of the servers, asks for the removal of others, and requires a leader. */
+void fault_removal(void);
 
 /* --- site_stutter.c --- */
 

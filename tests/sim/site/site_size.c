@@ -1,6 +1,7 @@
 /* Tests that a site keeps the voters that it needs. Servers reboot, get signals and are replaced,
  * between restores and changes of the disks' speed. Never more than a minority is down, and the
- * others must commit a write before any of those returns. */
+ * others must commit a write before any of those returns. That must also hold if an operator asks
+ * for the removal of any server meanwhile. */
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -74,13 +75,9 @@ static void require(const char *method, const char *target, struct slice body,
     }
 }
 
-/* The list may still show a predecessor with the same name, so the ID must match too. */
-static bool has_vote(const struct node *server)
+static bool read_id(const struct node *server, char id[UUID_TEXT_BYTES + 1])
 {
-    const struct node *leader = running_leader();
-    struct consensus_peer peers[HOSTS_MAX];
-    char path[sizeof(server->host->directory) + TEXT_BYTES], id[TEXT_BYTES] = "";
-    bool votes = false;
+    char path[sizeof(server->host->directory) + TEXT_BYTES];
 
     (void)snprintf(path, sizeof(path), "%s/node-id", server->host->directory);
     FILE *file = fopen(path, "r");
@@ -88,14 +85,27 @@ static bool has_vote(const struct node *server)
     if (file == NULL) {
         return false;
     }
-    if (fgets(id, sizeof(id), file) != NULL && leader != NULL) {
+    const bool found = fgets(id, UUID_TEXT_BYTES + 1, file) != NULL;
+
+    (void)fclose(file);
+    return found;
+}
+
+/* The list may still show a predecessor with the same name, so the ID must match too. */
+static bool has_vote(const struct node *server)
+{
+    const struct node *leader = running_leader();
+    struct consensus_peer peers[HOSTS_MAX];
+    char id[UUID_TEXT_BYTES + 1];
+    bool votes = false;
+
+    if (read_id(server, id) && leader != NULL) {
         const size_t count = consensus_peers(leader->consensus, peers, HOSTS_MAX);
 
         for (size_t i = 0; i < count; i++) {
             votes |= peers[i].voter && strstr(id, peers[i].id) != NULL;
         }
     }
-    (void)fclose(file);
     return votes;
 }
 
@@ -291,4 +301,157 @@ void fault_size(void)
         node_start(node);
     }
     buffer_deinit(&snapshot);
+}
+
+/* --- requests to remove a server --- */
+
+enum { REMOVAL_ROUNDS = 6 };
+
+static unsigned requests_open;
+
+/* Takes a server out of service, often in a way that leaves its connections open. */
+static void break_server(struct node *server)
+{
+    down |= node_bit(server);
+    if (one_in(3)) {
+        trace("%s freezes", server->host->name);
+        server->agent->stopped_until = now + 100 * LONG_OUTAGE;
+    } else if (one_in(2)) {
+        set_defect(server, DEFECT_HANG, true);
+    } else {
+        node_kill(server, one_in(2));
+    }
+}
+
+/* Repeats a request through the servers that work, until one has served it. */
+static void require_of_the_rest(const char *method, const char *target)
+{
+    for (const uint64_t end = now + PROGRESS_TIME_MAX; now < end; thread_sleep(200 * MS)) {
+        struct buffer response = {0};
+        const int status = http_call(pick_among(members & ~down)->host, method, target, SLICE_EMPTY,
+                                     2 * OPERATOR_TIMEOUT, &response);
+
+        buffer_append_char(&response, '\0');
+        const bool served = status == 200 || strstr(response.data, "was not found") != NULL;
+
+        buffer_deinit(&response);
+        if (served) {
+            return;
+        }
+    }
+    if (check_exceeds(CHECK_VOTER, 1)) {
+        fail("voter: %s %s keeps failing after a request to remove a server", method, target);
+    }
+}
+
+static void put_removal(const struct node *server, char *target, size_t target_bytes)
+{
+    char id[UUID_TEXT_BYTES + 1] = "";
+
+    (void)read_id(server, id);
+    (void)snprintf(target, target_bytes, "/v1/operator/raft/peer?id=%s", id);
+}
+
+static void request_leave(struct node *server)
+{
+    server->wanted = false;
+    const int status =
+        http_call(server->host, "PUT", "/v1/agent/leave", SLICE_EMPTY, LONG_OUTAGE, NULL);
+
+    trace("the leave of %s has the status %d", server->host->name, status);
+    if (status == 200) {
+        members &= ~node_bit(server);
+        node_kill(server, false);
+        return;
+    }
+    thread_sleep(5 * SECOND);
+    if (!node_runs(server) && check_exceeds(CHECK_VOTER, 1)) {
+        fail("voter: %s has stopped, although its leave has failed", server->host->name);
+    }
+}
+
+/* Asks for the removal of the working server `context` in one of the ways that exist. */
+static void request_removal(void *context)
+{
+    struct node *server = context;
+    const struct host *via = pick_among(members & ~down)->host;
+    char target[TEXT_BYTES];
+
+    if (one_in(3)) {
+        request_leave(server);
+    } else if (one_in(2)) {
+        put_removal(server, target, sizeof(target));
+        trace("remove-peer of %s has the status %d", server->host->name,
+              http_call(via, "DELETE", target, SLICE_EMPTY, LONG_OUTAGE, NULL));
+    } else {
+        /* Only a server that does not respond is removed in this way. */
+        (void)snprintf(target, sizeof(target), "/v1/agent/force-leave/%s?prune",
+                       server->host->name);
+        node_kill(server, false);
+        (void)http_call(via, "PUT", target, SLICE_EMPTY, SECOND, NULL);
+        thread_sleep(pick(200 * MS, 3 * SECOND));
+        node_start(server);
+    }
+    requests_open--;
+}
+
+/* Restarts the servers that are down or have lost their votes, and waits until all vote. */
+static void repair_all(void)
+{
+    for (struct node *server = site.nodes; server < site.clients; server++) {
+        if ((down & node_bit(server)) != 0) {
+            node_kill(server, false);
+            server->host->disk_hangs = false;
+        }
+    }
+    for (struct node *server = site.nodes; server < site.clients; server++) {
+        if (!has_vote(server)) {
+            node_kill(server, false);
+        }
+        node_start(server);
+    }
+    members = all_servers();
+    down = 0;
+    for (const struct node *server = site.nodes; server < site.clients; server++) {
+        await_vote(server);
+    }
+    thread_sleep(CONTACT_TIME_MAX);
+}
+
+void fault_removal(void)
+{
+    char target[TEXT_BYTES];
+
+    site.sessions_safe_since = NEVER;
+    for (struct node *node = site.clients; node < site.nodes + site.node_count; node++) {
+        node_kill(node, true);
+    }
+    repair_all();
+    for (unsigned round = 0; round < REMOVAL_ROUNDS; round++) {
+        const size_t count = pick(1, site.server_count / 2);
+
+        while (count_of(down) < count) {
+            break_server(pick_among(members & ~down));
+        }
+        thread_sleep(pick(0, one_in(2) ? 100 * MS : 8 * SECOND));
+        /* Each of several requests may be harmless by itself. */
+        for (unsigned asked = 0; asked == 0 || (asked != (members & ~down) && one_in(2));) {
+            struct node *server = pick_among(members & ~down & ~asked);
+
+            asked |= node_bit(server);
+            requests_open++;
+            (void)thread_start(request_removal, server);
+        }
+        while (requests_open > 0) {
+            thread_sleep(100 * MS);
+        }
+        require_of_the_rest("PUT", "/v1/kv/size");
+        /* The check must not obstruct the repair. */
+        put_removal(pick_among(down), target, sizeof(target));
+        require_of_the_rest("DELETE", target);
+        repair_all();
+    }
+    for (struct node *node = site.clients; node < site.nodes + site.node_count; node++) {
+        node_start(node);
+    }
 }

@@ -2,6 +2,7 @@
 
 #include "server/cli/cli_child.h"
 
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <signal.h>
@@ -39,9 +40,13 @@ static void child_input(int input)
 static _Noreturn void child_run(const struct cli_child *child, char *const *argv, pid_t parent,
                                 int report)
 {
+    sigset_t none;
+
     child_follow(parent, SIGTERM);
     (void)signal(SIGINT, SIG_DFL);
     (void)signal(SIGTERM, SIG_DFL);
+    (void)sigemptyset(&none);
+    (void)sigprocmask(SIG_SETMASK, &none, NULL);
     if (child->supervised) {
         (void)setpgid(0, 0); /* fails only for the leader of a session */
     }
@@ -133,12 +138,16 @@ pid_t cli_child_fork(void (*run)(void *context), void *context)
     const pid_t pid = fork();
 
     if (pid == 0) {
+        sigset_t signals;
+
         child_follow(parent, SIGKILL);
         cli_leave_connection();
         /* Ctrl-C signals the whole process group, and systemd all processes of a unit. The child
-         * ignores both, so that the parent decides when the child stops. */
-        (void)signal(SIGINT, SIG_IGN);
-        (void)signal(SIGTERM, SIG_IGN);
+         * blocks both, so that the parent decides when the child stops. */
+        (void)sigemptyset(&signals);
+        (void)sigaddset(&signals, SIGINT);
+        (void)sigaddset(&signals, SIGTERM);
+        (void)sigprocmask(SIG_BLOCK, &signals, NULL);
         run(context);
         _exit(0);
     }
@@ -161,6 +170,96 @@ void cli_child_kill(pid_t *pid, int *status)
         (void)waitpid(*pid, status, 0);
     }
     *pid = 0;
+}
+
+/* --- all processes of a job --- */
+
+void cli_job_adopt(void)
+{
+    sigset_t all;
+
+    (void)sigfillset(&all);
+    (void)sigprocmask(SIG_BLOCK, &all, NULL);
+    (void)prctl(PR_SET_CHILD_SUBREAPER, 1); /* Neither call fails with these arguments. */
+    (void)prctl(PR_SET_PDEATHSIG, SIGTERM);
+}
+
+/* Returns the parent of process `pid`, 0 if it has none, or -1 if the process is gone or hidden. */
+static pid_t job_parent(pid_t pid)
+{
+    char text[256];
+
+    (void)snprintf(text, sizeof(text), "/proc/%d/stat", (int)pid);
+    const int fd = open(text, O_RDONLY | O_CLOEXEC);
+
+    if (fd < 0) {
+        return -1;
+    }
+    const ssize_t size = read(fd, text, sizeof(text) - 1);
+
+    (void)close(fd);
+    text[size > 0 ? size : 0] = '\0';
+    /* The line is "PID (NAME) STATE PARENT ...", and the name can contain any character. */
+    const char *end = strrchr(text, ')');
+
+    return end != NULL && strlen(end) > 4 ? (pid_t)strtol(end + 4, NULL, 10) : -1;
+}
+
+static bool job_contains(pid_t pid)
+{
+    pid_t at = pid, missing = 0;
+
+    while (at > 0 && at != getpid()) {
+        const pid_t parent = job_parent(at);
+
+        /* An ancestor that has just ended has passed its children on, so begin again. */
+        if (parent < 0 && at != pid && at != missing) {
+            missing = at;
+            at = pid;
+        } else {
+            at = parent;
+        }
+    }
+    return at > 0;
+}
+
+size_t cli_job_signal(pid_t first, int number)
+{
+    DIR *processes = opendir("/proc");
+    size_t count = 0;
+
+    /* A shell must not see the end of its command first, or it would start the next one. */
+    if (first > 0) {
+        (void)kill(first, number);
+    }
+    if (processes == NULL) {
+        return 0;
+    }
+    for (const struct dirent *entry; (entry = readdir(processes)) != NULL;) {
+        const pid_t pid = (pid_t)strtol(entry->d_name, NULL, 10);
+
+        if (pid > 0 && pid != first && pid != getpid() && getsid(pid) == getsid(0) && job_contains(pid)) {
+            (void)kill(pid, number); /* A process of another user still counts. */
+            count++;
+        }
+    }
+    (void)closedir(processes);
+    return count;
+}
+
+bool cli_job_reap(pid_t *pid, int *status)
+{
+    pid_t ended;
+    int result;
+
+    while ((ended = waitpid(-1, &result, WNOHANG)) > 0) {
+        if (ended == *pid) {
+            *pid = 0;
+            *status = result;
+        }
+    }
+    /* The wait fails if no child is left. */
+    return *pid == 0 && (ended < 0 || cli_job_signal(0, 0) == 0);
 }
 
 void cli_child_describe(int status, char *out, size_t size)

@@ -25,7 +25,7 @@ struct cli_child {
  * process ID, or -1 with errno set. The caller must wait for the child. If the program cannot be
  * executed, a child that is not supervised exits with status 127. */
 pid_t cli_child_start(const struct cli_child *child);
-/* Forks a child that calls `run(context)` and exits. The child ignores SIGINT and SIGTERM, and
+/* Forks a child that calls `run(context)` and exits. The child blocks SIGINT and SIGTERM, and
  * receives SIGKILL if this process dies first. Returns the child's process ID, or -1 with errno
  * set. The caller must wait for the child. */
 pid_t cli_child_fork(void (*run)(void *context), void *context);
@@ -34,6 +34,20 @@ pid_t cli_child_fork(void (*run)(void *context), void *context);
 bool cli_child_reap(pid_t *pid, int *status);
 /* Like cli_child_reap(), but ends the child with SIGKILL and waits for it. */
 void cli_child_kill(pid_t *pid, int *status);
+
+/* A job is a child with all of its descendants, except those that have left the session, as daemons
+ * do. It gets no process group of its own, which would cut it off from the terminal, and would miss
+ * the programs that start their own group, such as `timeout`. */
+
+/* Makes this process, which cli_child_fork has started, the parent of all orphans of the job that it
+ * starts next. It blocks all signals, and receives SIGTERM instead of SIGKILL if its parent dies. */
+void cli_job_adopt(void);
+/* Sends signal `number` to the child `first`, unless that is 0, and then to the rest of the job.
+ * Returns the number of those other processes, which is 0 if /proc cannot be read. */
+size_t cli_job_signal(pid_t first, int number);
+/* Like cli_child_reap() for the job's child `*pid`, but returns false while any of the job runs. */
+bool cli_job_reap(pid_t *pid, int *status);
+
 /* Writes a description of a waitpid() status to `out` in Go's wording, such as "exit status 3" or
  * "signal: terminated". Writes an empty string if the child succeeded. */
 void cli_child_describe(int status, char *out, size_t size);

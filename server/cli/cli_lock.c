@@ -3,7 +3,10 @@
  *
  * One helper process renews the session, and another monitors the lock. Both helpers die with this
  * process. If the command is killed, its session therefore expires and the lock is released. If
- * either helper ends, the lock counts as lost. */
+ * either helper ends, the lock counts as lost.
+ *
+ * A third process, the keeper, starts the job and ends when all of it has. It stops the job on
+ * SIGTERM, which it also receives if the command is killed. */
 
 #include <errno.h>
 #include <fcntl.h>
@@ -15,6 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/time.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
 #include "kv/util/units.h"
@@ -43,7 +47,8 @@ enum {
     LOCK_MONITOR_RETRY_S = 1,
     /* The release after a job that is shorter than this needs no new connection. */
     LOCK_KEEP_CONNECTION_MS = 1000,
-    LOCK_CHILD_GRACE_MS = 5000, /* time between sending SIGTERM and SIGKILL to the child */
+    LOCK_CHILD_GRACE_MS = 5000, /* time between sending SIGTERM and SIGKILL to the job */
+    LOCK_JOB_POLL_MS = 200, /* No signal says that a process of the job has become a daemon. */
 };
 
 #define LOCK_FLAGS "3304740253564472344"
@@ -59,7 +64,7 @@ struct lock {
     uint64_t created_ms;  /* when the request that created the session was sent */
     bool verbose;
     bool acquired;
-    pid_t renewer, watcher, child; /* 0 for a process that is not running */
+    pid_t renewer, watcher, keeper; /* 0 for a process that is not running */
 };
 
 /* The result of one read of the lock's keys. */
@@ -667,26 +672,82 @@ static bool lock_wait(uint64_t timeout_ms)
     return number > 0;
 }
 
-/* Sends SIGTERM to the child, and SIGKILL if it does not end in time. Waits for its end. */
-static void lock_terminate(struct lock *lock, int *status)
+/* Sends SIGTERM to the job, and SIGKILL if it does not end in time. Waits for its end. */
+static void lock_terminate(const struct lock *lock, pid_t child, int *status)
 {
     const uint64_t end_ms = monotonic_now_ms() + LOCK_CHILD_GRACE_MS;
+    const int first = (int)child;
 
-    lock_say(lock, "Terminating child pid %d", (int)lock->child);
-    (void)kill(lock->child, SIGTERM);
-    while (!cli_child_reap(&lock->child, status)) {
-        const uint64_t now_ms = monotonic_now_ms();
-
-        if (now_ms >= end_ms) {
-            lock_say(lock, "Child did not exit after grace period of %ds",
-                     (int)(LOCK_CHILD_GRACE_MS / MS_PER_S));
-            lock_say(lock, "Killing child pid %d", (int)lock->child);
-            cli_child_kill(&lock->child, status);
+    if (lock_signalled != SIGTERM) {
+        (void)cli_job_signal(child, lock_signalled);
+    }
+    (void)cli_job_signal(child, SIGTERM);
+    lock_say(lock, "Terminating child pid %d", first);
+    while (monotonic_now_ms() < end_ms) {
+        if (cli_job_reap(&child, status)) {
+            lock_say(lock, "Child terminated");
             return;
         }
-        (void)lock_wait(end_ms - now_ms);
+        (void)lock_wait(LOCK_JOB_POLL_MS);
     }
-    lock_say(lock, "Child terminated");
+    lock_say(lock, "Child did not exit after grace period of %ds",
+             (int)(LOCK_CHILD_GRACE_MS / MS_PER_S));
+    lock_say(lock, "Killing child pid %d", first);
+    while (!cli_job_reap(&child, status)) {
+        (void)cli_job_signal(child, SIGKILL);
+        (void)lock_wait(LOCK_JOB_POLL_MS);
+    }
+}
+
+/* The keeper's exit status, if it is not 0. */
+enum { LOCK_JOB_NOT_STARTED = 1, LOCK_JOB_FAILED = 2 };
+
+/* The body of the keeper. */
+static void lock_keep(void *context)
+{
+    const struct lock *lock = context;
+    const struct cli_call *call = lock->call;
+    const struct cli_child job = {.argc = call->argc - 1,
+                                  .argv = call->argv + 1,
+                                  .shell = cli_option(call, "shell") == NULL ||
+                                           cli_option_on(call, "shell"),
+                                  .input = cli_option_on(call, "pass-stdin") ? STDIN_FILENO : -1,
+                                  .name = "CONSUL_LOCK_HELD",
+                                  .variable = "true"};
+    char ended[64];
+    int status = 0;
+
+    cli_job_adopt();
+    if (job.input >= 0) {
+        lock_say(lock, "Stdin passed to handler process");
+    }
+    pid_t child = cli_child_start(&job);
+
+    if (child < 0) {
+        (void)cli_fail("Error starting handler: %s", strerror(errno));
+        _exit(LOCK_JOB_NOT_STARTED);
+    }
+    while (!cli_job_reap(&child, &status)) {
+        if (lock_signalled != 0) {
+            lock_terminate(lock, child, &status);
+            break;
+        }
+        (void)lock_wait(child != 0 ? LOCK_WAIT_MS : LOCK_JOB_POLL_MS);
+    }
+    cli_child_describe(status, ended, sizeof(ended));
+    if (ended[0] != 0) {
+        (void)cli_fail("Error running handler: %s", ended);
+        _exit(LOCK_JOB_FAILED);
+    }
+}
+
+/* Makes the keeper stop the job with signal `number`, and waits for the end of both. */
+static void lock_stop(struct lock *lock, int number, int *status)
+{
+    (void)kill(lock->keeper, number);
+    while (!cli_child_reap(&lock->keeper, status)) {
+        (void)lock_wait(LOCK_WAIT_MS);
+    }
 }
 
 enum lock_ending {
@@ -695,26 +756,23 @@ enum lock_ending {
     LOCK_LOST,
 };
 
-/* Waits until the child ends, and terminates it after a signal or the loss of the lock. `*status`
- * receives the status of waitpid(). */
+/* Waits until the job ends, and stops it after a signal or the loss of the lock. `*status`
+ * receives the status of waitpid() for the keeper. */
 static enum lock_ending lock_supervise(struct lock *lock, int *status)
 {
     for (uint64_t wait_ms = LOCK_KEEP_CONNECTION_MS;; wait_ms = LOCK_WAIT_MS) {
         if (lock_signalled != 0) {
             lock_say(lock, "Shutdown triggered, killing child");
-            if (lock_signalled != SIGTERM) {
-                (void)kill(lock->child, lock_signalled);
-            }
-            lock_terminate(lock, status);
+            lock_stop(lock, lock_signalled, status);
             return LOCK_SIGNALLED;
         }
-        if (cli_child_reap(&lock->child, status)) {
+        if (cli_child_reap(&lock->keeper, status)) {
             lock_say(lock, "Child terminated, releasing lock");
             return LOCK_CHILD_ENDED;
         }
         if (cli_child_reap(&lock->renewer, NULL) || cli_child_reap(&lock->watcher, NULL)) {
             (void)cli_fail("Lock lost, killing child");
-            lock_terminate(lock, status);
+            lock_stop(lock, SIGTERM, status);
             return LOCK_LOST;
         }
         if (!lock_wait(wait_ms)) {
@@ -726,17 +784,8 @@ static enum lock_ending lock_supervise(struct lock *lock, int *status)
 /* Runs the child under the lock. Returns the command's exit status. */
 static int lock_run(struct lock *lock)
 {
-    const struct cli_call *call = lock->call;
     const sigset_t signals = lock_signals();
-    char ended[64];
     int status = 0;
-    const struct cli_child child = {.argc = call->argc - 1,
-                                    .argv = call->argv + 1,
-                                    .shell = cli_option(call, "shell") == NULL ||
-                                             cli_option_on(call, "shell"),
-                                    .input = cli_option_on(call, "pass-stdin") ? STDIN_FILENO : -1,
-                                    .name = "CONSUL_LOCK_HELD",
-                                    .variable = "true"};
 
     if (lock_signalled != 0) {
         return cli_fail("Shutdown triggered during lock acquisition");
@@ -746,29 +795,25 @@ static int lock_run(struct lock *lock)
         return cli_fail("Lock lost before the child was started");
     }
     lock_say(lock, "Starting handler");
-    if (child.input >= 0) {
-        lock_say(lock, "Stdin passed to handler process");
-    }
-    lock->child = cli_child_start(&child);
-    if (lock->child < 0) {
+    /* The keeper inherits the mask, so that it loses no early signal. The call cannot fail. */
+    (void)sigprocmask(SIG_BLOCK, &signals, NULL);
+    lock->keeper = cli_child_fork(lock_keep, lock);
+    if (lock->keeper < 0) {
         return cli_fail("Error starting handler: %s", strerror(errno));
     }
-    /* The child would inherit the mask, so it is set only now. The call cannot fail. */
-    (void)sigprocmask(SIG_BLOCK, &signals, NULL);
     lock->watcher = cli_child_fork(lock_watch, lock);
     const enum lock_ending ending = lock_supervise(lock, &status);
 
     cli_child_kill(&lock->watcher, NULL);
-    cli_child_describe(status, ended, sizeof(ended));
-    if (ended[0] != 0) {
-        (void)cli_fail("Error running handler: %s", ended);
+    if (!WIFEXITED(status)) {
+        return cli_fail("Error running handler: the process that supervises it was killed");
     }
     /* Consul exits with 0 if it can still release the lock. That would report a job that was cut
      * short as a success. */
-    if (ending == LOCK_LOST) {
+    if (ending == LOCK_LOST || WEXITSTATUS(status) == LOCK_JOB_NOT_STARTED) {
         return 1;
     }
-    if (ending == LOCK_CHILD_ENDED && ended[0] != 0 && cli_option_on(call, "child-exit-code")) {
+    if (ending == LOCK_CHILD_ENDED && status != 0 && cli_option_on(lock->call, "child-exit-code")) {
         return 2;
     }
     return 0;

@@ -38,8 +38,8 @@ struct daemon_role {
      * called at shutdown, and also if `start` fails. */
     int (*start)(void *context, struct errmsg *err);
     void (*stop)(void *context);
-    /* Finds out whether the node may leave the cluster, and calls daemon_leave_decided later. May be
-     * NULL if it always may. */
+    /* Finds out whether the node may leave the cluster, and calls daemon_leave_decided later. May
+     * be NULL if it always may. */
     void (*resign)(void *context);
     /* Begins a graceful shutdown. daemon->leaving says whether the node is leaving the cluster
      * permanently. The role must call daemon_drain once it has notified the other nodes. */

@@ -1,6 +1,6 @@
 /* Every request to remove a server passes this check: leave, leave_on_terminate, remove-peer and
- * force-leave. A new configuration applies as soon as it is in the log, so the removed server's vote
- * cannot rescue a site whose other voters fail to commit it.
+ * force-leave. A new configuration applies as soon as it is in the log, so the removed server's
+ * vote cannot rescue a site whose other voters fail to commit it.
  *
  * The other voters must store a new entry. In an idle site, a server that has just frozen, or whose
  * disk stalls, is alive in gossip and seems up to date. The check never keeps a dead server in a

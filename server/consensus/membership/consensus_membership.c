@@ -13,6 +13,7 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/membership/consensus_autopilot.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
+#include "server/consensus/membership/consensus_majority.h"
 #include "server/consensus/membership/consensus_peer_lookup.h"
 #include "server/consensus/membership/consensus_servers.h"
 #include "server/state/tables/site_token.h"
@@ -188,10 +189,10 @@ static bool membership_responds(const struct consensus *consensus, raft_id id)
            consensus_peer_status_is_recent(consensus, consensus_peer_status_of(consensus, id));
 }
 
-/* Returns a server that has left the cluster and should be removed, or 0. The leader does not remove
- * itself here; consensus_resign does that. A server that still responds stays, because blocked
- * gossip may have missed its return. With ACLs, a forged leave must not remove one that merely
- * restarts. */
+/* Returns a server that has left the cluster and should be removed, or 0. The leader does not
+ * remove itself here; consensus_resign does that. A server that still responds stays, because
+ * blocked gossip may have missed its return. With ACLs, a forged leave must not remove one that
+ * merely restarts. */
 static raft_id membership_find_left(struct consensus *consensus)
 {
     const struct raft_configuration *configuration = raft_configuration(consensus->raft);

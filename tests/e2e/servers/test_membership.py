@@ -1,6 +1,7 @@
 """Tests membership changes under load: servers join, leave, die and are replaced, and leadership is
 transferred. Also tests recovery with peers.json after three of five servers are lost. No
 acknowledged write may be lost, and reads must stay linearizable."""
+import concurrent.futures
 import json
 import os
 import shutil
@@ -239,6 +240,56 @@ def test_a_running_server_is_added_back_after_its_removal():
             assert leader.cli(*command).returncode == 0
             wait_voters(cluster, cluster.servers)
             cluster.wait_members()
+
+
+def test_no_command_removes_a_server_that_the_majority_needs():
+    """The third server has only just frozen, so gossip and autopilot still take it for healthy.
+    `site_sim --fault removal` tests other faults."""
+    with Site(3, PATIENT) as site, concurrent.futures.ThreadPoolExecutor() as pool:
+        wait_voters(site, site.servers)
+        leader = site.wait_leader()
+        follower, frozen = site.others(leader)
+        remove = ["operator", "raft", "remove-peer"]
+        frozen.pause()
+        for running in [
+            pool.submit(leader.cli, "leave"),
+            pool.submit(follower.cli, "leave"),
+            pool.submit(leader.cli, *remove, "-address=%s:%d" % (follower.address, SERVER_PORT)),
+            pool.submit(follower.cli, *remove, "-id=" + leader.node_id()),
+        ]:
+            done = running.result()
+            assert done.returncode == 1 and "no healthy majority" in done.stderr
+            assert frozen.name in done.stderr
+        assert follower.put("k", "v") and leader.put("k", "v")
+        assert len(leader.get_json("/v1/status/peers")) == 3
+
+        follower.cli(*remove, "-id=" + frozen.node_id(), check=True)
+        frozen.kill()
+        leader.leave()
+        follower.store("k", "alone")
+        follower.leave()
+
+
+@pytest.mark.deep
+def test_all_servers_can_leave_at_once():
+    with Site(3, PATIENT) as site, concurrent.futures.ThreadPoolExecutor() as pool:
+        wait_voters(site, site.servers)
+        list(pool.map(lambda server: server.leave(), site.servers))
+
+
+@pytest.mark.deep
+def test_a_server_without_a_leader_leaves_only_if_the_others_have_one():
+    with Site(3, {"performance": {"raft_multiplier": 2}}) as site:
+        wait_voters(site, site.servers)
+        leader = site.wait_leader()
+        follower, removed = site.others(leader)
+        leader.cli("operator", "raft", "remove-peer", "-id=" + removed.node_id(), check=True)
+        removed.leave()
+
+        leader.kill()
+        assert "has not left the site" in follower.cli("leave").stderr
+        leader.start()
+        follower.store("k", "v")
 
 
 LEAVING = {"leave_on_terminate": True, "skip_leave_on_interrupt": False}

@@ -126,7 +126,7 @@ def test_a_dead_server_is_removed_but_not_one_that_the_quorum_needs():
         _, needed, dead = site.servers
         dead.kill()
         wait_for("two healthy voters", lambda: healthy(site) == 2, 60)
-        assert "quorum needs" in site.run("site remove -force " + needed.name, 1)
+        assert "no healthy majority" in site.run("site remove -force " + needed.name, 1)
         assert known(site.server, site.secret(needed.name))
         for _ in range(2):
             site.run("site remove " + dead.name)

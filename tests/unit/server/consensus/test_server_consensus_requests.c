@@ -163,7 +163,8 @@ static void a_timeout_after_forwarding_leaves_the_outcome_unknown(void **state)
 
     (void)state;
     consensus_write_sweep(follower, consensus_now_ms(follower) + CONSENSUS_COMMIT_MS);
-    consensus_operator_tick(follower, consensus_now_ms(follower) + CLUSTER_HOLD_MS);
+    consensus_operator_tick(follower,
+                            consensus_now_ms(follower) + CLUSTER_HOLD_MS + CONSENSUS_PROBED_MS);
     expect(WRITE, CONSENSUS_EUNANSWERED);
     expect(REMOVAL, CONSENSUS_ELOST);
     cluster_run(cluster, 1000);

@@ -163,6 +163,7 @@ struct agent_service {
     uint64_t catalog_index;
     /* hash of the tags that the service had before a registration last changed them */
     uint64_t replaced_tags;
+    uint64_t configured_tags; /* hash of the tags in the configuration at its last load */
     /* Until this time, a delayed copy of an earlier write may put the old tags (`replaced_tags`)
      * back in the catalog, so the agent does not adopt those tags. */
     uint64_t stray_until_ms;
@@ -689,6 +690,10 @@ uint64_t agent_resync_watch(struct agent *agent);
  * catalog does not have the registration yet, and remembers the old tags, so that the agent does
  * not adopt them from the catalog again (EnableTagOverride). */
 void agent_tags_registered(struct agent_service *service, const struct buffer *encoded);
+/* Call it before `encoded`, a record from the configuration, replaces the service's. With
+ * EnableTagOverride, a reload is no new registration of the tags unless they were edited. In that
+ * case, puts the service's present tags into `encoded`, and returns true. */
+bool agent_tags_reloaded(struct agent_service *service, struct buffer *encoded);
 /* Records that the catalog has received the service's last registration. */
 void agent_tags_confirmed(struct agent *agent, struct agent_service *service);
 /* Applies EnableTagOverride: adopts the tags of the catalog's record `theirs` if someone set them

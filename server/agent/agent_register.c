@@ -435,6 +435,27 @@ static bool agent_service_displace(const struct agent_service_input *input)
     return true;
 }
 
+/* Arranges for the catalog to get the record `encoded`. A definition that is no new registration is
+ * compared with the catalog first, because with EnableTagOverride the catalog may have newer tags.
+ */
+static void agent_service_announce(const struct agent_service_input *input,
+                                   struct agent_service *service, struct buffer *encoded)
+{
+    struct agent *agent = input->agent;
+
+    if (input->from_config && agent_tags_reloaded(service, encoded)) {
+        const bool unsent = service->sync.state == AGENT_SYNC_DIRTY;
+
+        agent_sync_note(agent, &service->sync, unsent ? AGENT_SYNC_DIRTY : AGENT_SYNC_UNKNOWN);
+        agent_catalog_changed(agent);
+    } else if (input->from_config || input->keep) {
+        agent_sync_note(agent, &service->sync, AGENT_SYNC_DIRTY);
+        agent_tags_registered(service, encoded);
+    } else {
+        agent_sync_note(agent, &service->sync, AGENT_SYNC_UNKNOWN); /* It comes from data_dir. */
+    }
+}
+
 static int agent_service_store(struct agent_service_input *input, const json_t *json)
 {
     static const char *const own[] = {"ID", "Check", "Checks", "Token", NULL};
@@ -480,6 +501,7 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
     }
     agent_promotion_stop(service);
     agent_token_reset(&service->sync);
+    agent_service_announce(input, service, &encoded);
     json_decref(service->definition);
     service->definition = definition;
     service->from_config = input->from_config;
@@ -487,14 +509,6 @@ static int agent_service_store(struct agent_service_input *input, const json_t *
     service->stale = false;
     service->deleted = false;
     service->inherited = false;
-    /* A definition that was loaded from data_dir is compared with the catalog before it is sent
-     * (AGENT_SYNC_UNKNOWN), because with EnableTagOverride the catalog may have newer tags. Any
-     * other definition is sent at once. */
-    agent_sync_note(agent, &service->sync,
-                    input->keep || input->from_config ? AGENT_SYNC_DIRTY : AGENT_SYNC_UNKNOWN);
-    if (input->keep || input->from_config) {
-        agent_tags_registered(service, &encoded);
-    }
     agent_service_set_record(agent, service, &encoded);
     if (input->keep) {
         agent_service_keep(agent, service);

@@ -23,6 +23,32 @@ void agent_tags_registered(struct agent_service *service, const struct buffer *e
     }
 }
 
+bool agent_tags_reloaded(struct agent_service *service, struct buffer *encoded)
+{
+    struct catalog_service record;
+    struct buffer kept = {0};
+
+    if (!catalog_service_decode(buffer_slice(encoded), &record)) {
+        return false;
+    }
+    const bool edited = tags_hash(record.tags) != service->configured_tags;
+
+    service->configured_tags = tags_hash(record.tags);
+    if (edited || !service->from_config || service->deleted || !record.enable_tag_override ||
+        !service->record.enable_tag_override) {
+        return false;
+    }
+    record.tags = service->record.tags;
+    catalog_service_encode(&kept, &record);
+    if (kept.failed) {
+        buffer_deinit(&kept);
+        return false;
+    }
+    buffer_deinit(encoded);
+    *encoded = kept;
+    return true;
+}
+
 void agent_tags_confirmed(struct agent *agent, struct agent_service *service)
 {
     const bool changed = service->unconfirmed;

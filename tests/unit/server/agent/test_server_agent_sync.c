@@ -210,6 +210,50 @@ static void tags_changed_in_the_catalog_win_with_tag_override_only(void **state)
     assert_string_equal(catalog_has(fixture, "node1", "n"), "n n ours 0");
 }
 
+static void reload_service(struct fixture *fixture, const char *tag, int port, bool override)
+{
+    struct config config = fixture->http.config;
+    struct errmsg err;
+
+    config.services = json_pack("[{s:s, s:[s], s:i, s:b}]", "name", "o", "tags", tag, "port", port,
+                                "enable_tag_override", override);
+    assert_int_equal(agent_reload(fixture->agent, &config, &err), AGENT_OK);
+    json_decref(fixture->http.config.services);
+    fixture->http.config.services = config.services;
+    wait_idle(fixture);
+}
+
+static void a_reload_keeps_overridden_tags_unless_they_were_edited(void **state)
+{
+    static const struct {
+        const char *written; /* the tag that another program sets before the reload, or NULL */
+        bool adopted;        /* The agent has seen that tag by then. */
+        const char *tag;
+        int port;
+        bool override;
+        const char *expected;
+    } steps[] = {
+        {NULL, false, "file", 0, true, "o o file 0"},
+        {"a", false, "file", 0, true, "o o a 0"},
+        {"b", true, "file", 0, true, "o o b 0"},
+        {"c", false, "file", 1, true, "o o c 1"},
+        {NULL, false, "edited", 0, true, "o o edited 0"},
+        {"d", true, "edited", 0, false, "o o edited 0"},
+    };
+    struct fixture *fixture = *state;
+
+    for (size_t i = 0; i < ARRAY_COUNT(steps); i++) {
+        if (steps[i].written != NULL) {
+            catalog_write_service(fixture, "o", "o", steps[i].written, true);
+        }
+        if (steps[i].adopted) {
+            compare_now(fixture);
+        }
+        reload_service(fixture, steps[i].tag, steps[i].port, steps[i].override);
+        assert_string_equal(catalog_has(fixture, "node1", "o"), steps[i].expected);
+    }
+}
+
 /* Patroni registers a new role, and the agent compares its services with the catalog before it has
  * written the new tags. Despite EnableTagOverride, the old tags in the catalog must not overwrite
  * the new ones. */
@@ -659,6 +703,7 @@ int main(int argc, char **argv)
         TEST(missing_catalog_records_are_registered_again),
         TEST(a_node_that_leaves_does_not_come_back),
         TEST(tags_changed_in_the_catalog_win_with_tag_override_only),
+        TEST(a_reload_keeps_overridden_tags_unless_they_were_edited),
         TEST(restored_tags_are_overwritten_and_later_changes_are_adopted),
         TEST(an_unsent_registration_wins_after_a_restart),
         TEST(a_delayed_write_does_not_bring_old_tags_back),

@@ -103,9 +103,9 @@ struct http_route {
     /* Returns true if an object with this name exists. The HTTP server calls it for a path that
      * contains "//", "." or ".." segments. Consul always redirects such a path to its cleaned form,
      * so an object with a name like "http://host/" can never be requested by name. Proconsul serves
-     * the path if the object exists, and redirects it otherwise. If this callback is NULL, such
-     * paths are always redirected. `txn` is NULL on a client agent. If it fails, the client gets
-     * status 500. */
+     * the path if the object exists, and redirects it otherwise. A path with an unprintable
+     * character is likewise served or refused. NULL means that nothing exists. `txn` is NULL on a
+     * client agent. If it fails, the client gets status 500. */
     bool (*exists)(const struct http_request *request, struct store_txn *txn,
                    enum caller_resource resource, struct slice name);
     /* Optional check that runs before the body is read, so that a client need not send a body for a

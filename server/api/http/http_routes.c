@@ -143,6 +143,25 @@ static bool path_look_up(struct http_request *request, bool *exists)
     return http_check_token(request);
 }
 
+/* Refuses a path with an unprintable character, as Consul does, and then returns false. A request's
+ * body can create an object with such a name, so that object's own path is served. */
+static bool route_check_printable(struct http_request *request)
+{
+    bool exists;
+
+    if (request->conn->http->options.unprintable || http_is_call(request) ||
+        http_path_printable(request->path)) {
+        return true;
+    }
+    if (!path_look_up(request, &exists)) {
+        return false;
+    }
+    if (!exists) {
+        http_reply_empty(request, 400);
+    }
+    return exists;
+}
+
 /* Redirects a request whose path is not clean. Returns true if it has responded. */
 static bool route_redirect(struct http_request *request)
 {
@@ -320,13 +339,8 @@ bool http_route_check(struct http_request *request)
         }
         return http_acl_check(request) && http_limit_check(request);
     }
-    if (!request->conn->http->options.unprintable && !http_is_call(request) &&
-        !http_path_printable(request->path)) {
-        http_reply_empty(request, 400);
-        return false;
-    }
     http_acl_identify(request);
-    if (route_redirect(request)) {
+    if (!route_check_printable(request) || route_redirect(request)) {
         return false;
     }
     if (slice_equal(request->path, SLICE_LITERAL("/"))) {

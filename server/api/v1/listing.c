@@ -618,6 +618,16 @@ bool v1_is_stored(const struct http_request *request, struct store_txn *txn,
     if (txn == NULL || !caller_may(&request->caller, resource, name, ACCESS_READ)) {
         return false;
     }
+    if (resource == RESOURCE_KEY && request->method == HTTP_METHOD_DELETE &&
+        http_has_param(request, "recurse")) {
+        struct kv_scan keys;
+
+        kv_scan_begin(&keys, txn, name);
+        const bool any = kv_scan_next(&keys, &entry);
+
+        kv_scan_end(&keys);
+        return any;
+    }
     if (resource == RESOURCE_KEY) {
         return kv_find(txn, name, &entry);
     }

@@ -3,6 +3,7 @@ that an empty field counts as an absent one. A request omits the fields that Con
 in its responses."""
 import base64
 import random
+import urllib.parse
 
 import pytest
 
@@ -205,6 +206,29 @@ def test_keys(server):
         again = without(listed[0], "CreateIndex", "ModifyIndex", "LockIndex")
         server.call("PUT", "/v1/txn", [{"KV": again | {"Verb": "set", "Partition": ""}}])
         assert contents(server.get_json("/v1/kv/" + name)) == contents(listed)
+
+
+# Each of these can be in a name in a request's body, but means something else in a path.
+ODD = [*"\x01\t\n\x7f\u00a0\u00ad\u200b\ufeff\ue000 %?#+;\\é", "/", "//", "/./", "/../", "%2F", "."]
+
+
+@pytest.mark.parametrize("role", ["server", "client"])
+def test_whatever_a_body_creates_can_be_removed_through_a_path(server, role):
+    agent = server if role == "server" else server.site.start_agent()
+    for name, dice in rounds("odd"):
+        name += "".join(dice.choices(ODD, k=dice.randint(1, 4))) + dice.choice(["", "x"])
+        quoted = urllib.parse.quote(name, safe=dice.choice(["", "/"]))
+        agent.call("PUT", "/v1/agent/service/register", {"ID": name, "Name": "odd"})
+        agent.call("PUT", "/v1/agent/check/register", {"Name": name, "TTL": "1h"})
+        for path in ("check/pass/", "check/deregister/", "service/deregister/"):
+            agent.call("PUT", "/v1/agent/" + path + quoted)
+        assert name not in agent.get_json("/v1/agent/services") | agent.get_json("/v1/agent/checks")
+
+        for key, query in ((name, ""), (name + "below", "?recurse")):
+            agent.call("PUT", "/v1/txn", [{"KV": {"Verb": "set", "Key": key}}])
+            agent.call("DELETE", "/v1/kv/" + quoted + query)
+            assert agent.request("GET", "/v1/kv/odd-?keys")[0] == 404
+    assert agent.request("PUT", "/v1/kv/odd-%01", "v")[0] == 400
 
 
 def test_sessions(server):

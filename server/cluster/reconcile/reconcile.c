@@ -136,14 +136,19 @@ static void reconcile_on_sought(void *context, const char *failure)
 /* Tries to join the address of a catalog node that gossip does not know. Such nodes exist when all
  * servers have been replaced, for example. Each comparison tries only a few addresses, because one
  * successful join reveals all other members. */
-static void reconcile_seek(void *context, struct slice address)
+static void reconcile_seek(void *context, struct store_txn *txn, const struct catalog_node *node)
 {
     struct reconcile *reconcile = context;
     char text[64];
 
+    /* A restored node may belong to a running site, whose backup is only being tested here. After a
+     * rebuild, the agents come by themselves, through their join addresses. */
+    if (node->modify_index <= restore_history_last_index(&reconcile->restores, txn)) {
+        return;
+    }
     if (reconcile->seen++ >= reconcile->sought &&
         reconcile->seen <= reconcile->sought + RECONCILE_SEEK_MAX &&
-        slice_copy_text(address, text, sizeof(text))) {
+        slice_copy_text(node->address, text, sizeof(text))) {
         membership_join(reconcile->options.membership, text, reconcile_on_sought, NULL);
     }
 }

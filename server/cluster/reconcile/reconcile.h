@@ -13,6 +13,7 @@
 #include "kv/store.h"
 #include "kv/util/buffer.h"
 #include "server/cluster/reconcile/reconcile_rules.h"
+#include "server/state/commands/restore_history.h"
 
 struct acl_settings;
 struct member;
@@ -80,6 +81,7 @@ struct reconcile {
      * next one skips. */
     size_t sought;
     size_t seen; /* Number of such unknown nodes that the current comparison has passed so far. */
+    struct restore_history restores; /* The nodes that a restore has written are not sought. */
     /* A ring of the latest members for reconcile_view.pruned. Every server records them, because it
      * may become the leader before the nodes have been removed. */
     struct uuid pruned[RECONCILE_PRUNED_MAX];

@@ -404,7 +404,7 @@ static enum catalog_member_status reconcile_missed(const struct reconcile_compar
     }
     if (missed_ms < RECONCILE_UNSEEN_MS) {
         if (comparison->findings->seek != NULL) {
-            comparison->findings->seek(comparison->findings->context, node->address);
+            comparison->findings->seek(comparison->findings->context, comparison->txn, node);
         }
         if (missed_ms >= RECONCILE_SEEK_AFTER_MS && view->is_reported != NULL &&
             view->is_reported(view->context, node)) {
@@ -555,7 +555,7 @@ uint64_t reconcile_scan(struct store_txn *txn, const struct reconcile_scan *inpu
 
         due_ms = next_ms < due_ms ? next_ms : due_ms;
         if (seeks && input->seek != NULL) {
-            input->seek(input->context, node.address);
+            input->seek(input->context, txn, &node);
         }
     }
     catalog_scan_end(&scan);

@@ -126,9 +126,9 @@ struct reconcile_findings {
      * command that corrects this. */
     void (*say)(void *context, enum catalog_member_status status, struct slice name,
                 const struct buffer *command);
-    /* Reports the address of a catalog node that has no gossip member. The node's agent may still
-     * be running there, so the caller can attempt a gossip join. May be NULL. */
-    void (*seek)(void *context, struct slice address);
+    /* Reports a catalog node that has no gossip member. The node's agent may still be running at
+     * its address, so the caller can attempt a gossip join. May be NULL. */
+    void (*seek)(void *context, struct store_txn *txn, const struct catalog_node *node);
 };
 
 /* Compares the catalog in `txn` with `view`, reports the differences to `findings`, and updates
@@ -148,9 +148,9 @@ struct reconcile_scan {
     void *context;
     /* Returns whether this server's gossip has a member with this id, in any status. */
     bool (*knows)(void *context, const struct uuid *id);
-    /* Reports the address of a catalog node that gossip does not know, so that the caller can
+    /* Reports a catalog node that gossip does not know, so that the caller can
      * attempt a join. May be NULL. */
-    void (*seek)(void *context, struct slice address);
+    void (*seek)(void *context, struct store_txn *txn, const struct catalog_node *node);
 };
 
 /* Finds the catalog nodes for which this server's gossip has had no member for RECONCILE_UNSEEN_MS,

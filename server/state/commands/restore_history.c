@@ -4,6 +4,7 @@
 
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/state/tables/acl.h"
 #include "server/state/tables/journal.h"
 
@@ -56,6 +57,12 @@ uint64_t restore_history_acl_index(struct restore_history *history, struct store
     /* All restores so far had a lower level, and so have replaced the ACLs. */
     restore_history_update(history, txn);
     return history->indexes[0];
+}
+
+uint64_t restore_history_last_index(struct restore_history *history, struct store_txn *txn)
+{
+    restore_history_update(history, txn);
+    return max_u64(history->indexes[0], store_index_get(txn, ACL_RESTORE_NAME));
 }
 
 void restore_history_note_acls(struct store_txn *txn, uint64_t index, bool kept)

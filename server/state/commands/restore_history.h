@@ -34,5 +34,8 @@ void restore_history_mark(struct restore_history *history, struct store_txn *txn
 void restore_history_note_acls(struct store_txn *txn, uint64_t index, bool kept);
 /* Returns the index of the last restore that replaced the ACLs, or at most 1 if none is known. */
 uint64_t restore_history_acl_index(struct restore_history *history, struct store_txn *txn);
+/* Returns the index of the last restore, or at most 1 if none is known. Without the journal, only a
+ * restore that replaced the ACLs is known, as each one on a new site does. */
+uint64_t restore_history_last_index(struct restore_history *history, struct store_txn *txn);
 
 #endif

@@ -382,6 +382,8 @@ static const struct cli_option snapshot_restore_options[] = {
     {"dry-run", CLI_SWITCH, NULL,
      "Shows the effect on each Patroni cluster, on the ACLs and on the locks, and restores "
      "nothing."},
+    {"force", CLI_SWITCH, NULL,
+     "Restores the snapshot even if the server fails to back up the current state first."},
     {"replace-acls", CLI_SWITCH, NULL,
      "Replaces the site's tokens, policies and roles with the snapshot's. Without it, only a new "
      "site gets those."},
@@ -428,8 +430,9 @@ static const struct cli_command snapshot_commands[] = {
     {.name = "restore",
      .synopsis = "Replaces the servers' state with the contents of a snapshot file",
      .arguments = "[options] FILE",
-     .about = "Save the current state first, because the keys that are newer than the "
-              "snapshot are lost. See docs/how-to/backup.md#restore-a-snapshot.",
+     .about = "The keys that are newer than the snapshot are discarded. A server that has a backup "
+              "directory saves them there first. Otherwise save the current state yourself. See "
+              "docs/how-to/backup.md#restore-a-snapshot.",
      .arguments_max = 1,
      .examples = "snapshot restore -dry-run backup.snap\nsnapshot restore backup.snap",
      .options = snapshot_restore_options,
@@ -713,9 +716,11 @@ const struct cli_command cli_commands[] = {
      .synopsis = "Manages the gossip encryption keys",
      .about =
          "To rotate the key, run -install and then -use with the new key, and -remove with the old "
-         "key. The exit status is 1 if any member does not respond or rejects the change.",
+         "key. Give each key as @FILE, or as - for standard input, because other users can see a "
+         "command's arguments. The exit status is 1 if any member does not respond or rejects the "
+         "change.",
      .options = keyring_options,
-     .examples = "keyring -list",
+     .examples = "keyring -list\nkeyring -install @new.key",
      .run = cli_keyring},
     {.name = "kv",
      .synopsis = "Reads and writes the key-value store",
@@ -725,7 +730,8 @@ const struct cli_command cli_commands[] = {
     {.name = "leave",
      .synopsis = "Makes an agent leave the site and stop",
      .about =
-         "Do not use it for a restart. The host's services leave DNS, and a server loses its vote.",
+         "Do not use it for a restart. The host's services leave DNS, and a server loses its vote. "
+         "A server refuses, and keeps running, if the others would have no healthy majority.",
      .arguments_max = CLI_ARGUMENTS_ANY,
      .examples = "leave",
      .run = cli_leave},
@@ -733,9 +739,11 @@ const struct cli_command cli_commands[] = {
      .synopsis = "Runs a command while holding a lock",
      .arguments = "[options] prefix child...",
      .about =
-         "If the lock is lost, or its session cannot be renewed for 15 seconds, the child "
-         "process receives SIGTERM, and SIGKILL five seconds later. The exit status is then 1. "
-         "SIGINT and SIGTERM are forwarded, and stop the child process in the same way.",
+         "The lock is held until the child and all processes that it has started have ended, "
+         "except daemons, which have their own session. If the lock is lost, or its session cannot "
+         "be renewed for 15 seconds, these processes receive SIGTERM, and SIGKILL five seconds "
+         "later. The exit status is then 1. SIGINT and SIGTERM are forwarded, and stop them in the "
+         "same way.",
      .examples = "lock -try=10s jobs/backup /usr/local/bin/backup",
      .options = lock_options,
      .arguments_max = CLI_ARGUMENTS_ANY,

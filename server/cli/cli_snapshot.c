@@ -521,13 +521,14 @@ static int restore_print_report(const struct cli_call *call, struct slice report
 int cli_snapshot_restore(const struct cli_call *call)
 {
     const char *path = snapshot_path(call);
-    char target[sizeof("/v1/snapshot?report-acls&replace-acls&without-acls")];
+    char target[sizeof("/v1/snapshot?report-acls&require-backup&replace-acls&without-acls")];
     enum acl_forecast acls = ACLS_UNKNOWN;
 
     if (path == NULL) {
         return 1;
     }
-    (void)snprintf(target, sizeof(target), "/v1/snapshot?report-acls%s%s",
+    (void)snprintf(target, sizeof(target), "/v1/snapshot?report-acls%s%s%s",
+                   cli_option_on(call, "force") ? "" : "&require-backup",
                    cli_option_on(call, "replace-acls") ? "&replace-acls" : "",
                    cli_option_on(call, "without-acls") ? "&without-acls" : "");
     const struct cli_request request = {

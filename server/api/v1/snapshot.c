@@ -4,12 +4,12 @@
  * To save, a worker thread writes the archive from one read transaction while the server keeps
  * running.
  *
- * To restore, a worker thread first unpacks and verifies the whole archive. Its records then go
- * through the Raft log in chunks, and every server stores them in a staging table, apart from the
- * live state. A final command replaces the state with the staged records
- * (server/state/commands/restore.h), so an earlier failure changes nothing. If the leader dies, the
- * outcome of a command is unknown and the command is proposed again. That is safe because the
- * commands are idempotent. */
+ * To restore, a worker thread first unpacks and verifies the whole archive. A server with a backup
+ * directory then saves the current state there. The archive's records go through the Raft log in
+ * chunks, and every server stores them in a staging table, apart from the live state. A final
+ * command replaces the state with the staged records (server/state/commands/restore.h), so an
+ * earlier failure changes nothing. If the leader dies, the outcome of a command is unknown and the
+ * command is proposed again. That is safe because the commands are idempotent. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -37,6 +37,7 @@ enum {
      * are committed in one step, for which reads wait. */
     SNAPSHOT_CHUNKS_IN_FLIGHT = 3,
     SNAPSHOT_RETRY_MS = 500,
+    SNAPSHOT_BACKUP_POLL_MS = 50,
     /* maximum number of times that a restore retries without any progress */
     SNAPSHOT_RETRIES_MAX = 60,
     /* The state in an uploaded snapshot may unpack to at most this many times the size of
@@ -85,9 +86,12 @@ struct snapshot_request {
     struct consul_import import;
     bool may_open; /* set by ?without-acls: the restore may weaken the protection of the data */
     struct restore_options options;
-    bool reports_acls; /* set by ?report-acls */
-    bool keeps_acls;   /* as far as the state at the start of the restore tells */
-    bool unchecked;    /* ACLs were disabled when the request was admitted */
+    bool reports_acls;       /* set by ?report-acls */
+    bool needs_backup;       /* set by ?require-backup */
+    struct backup *backup;   /* non-NULL while the current state is being saved */
+    struct errmsg backed_up; /* the sentence that reports that backup, or empty before it */
+    bool keeps_acls;         /* as far as the state at the start of the restore tells */
+    bool unchecked;          /* ACLs were disabled when the request was admitted */
     /* The cluster's ACL_BOOTSTRAP_KEY entry, if it is restored in addition to the archive. */
     bool keeps_bootstrap;
     char bootstrap[sizeof(uint64_t)];
@@ -125,6 +129,7 @@ static void snapshot_free(struct snapshot_request *snapshot)
         snapshot->timer->data = snapshot->timer;
         uv_close((uv_handle_t *)snapshot->timer, handle_free_data);
     }
+    backup_free(snapshot->backup);
     file_close_later(snapshot->v1->loop, snapshot->fd);
     buffer_deinit(&snapshot->servers);
     buffer_deinit(&snapshot->records);
@@ -302,6 +307,9 @@ static void restore_done(struct snapshot_request *snapshot, bool kept_acls)
         log_write(has_summary && line == report->data ? LOG_INFO : LOG_WARN, SNAPSHOT_HTTP_LOG,
                   "%.*s", (int)(end - line), line);
     }
+    if ((snapshot->reports_acls || snapshot->needs_backup) && snapshot->backed_up.text[0] != '\0') {
+        buffer_printf(report, "%s\n", snapshot->backed_up.text);
+    }
     restore_report_acls(snapshot, kept_acls, report);
     http_conn_enter(conn);
     if (snapshot_release(snapshot)) {
@@ -454,14 +462,6 @@ static void restore_on_timer(uv_timer_t *timer)
 
 static void restore_retry(struct snapshot_request *snapshot, struct restore_proposal *proposal)
 {
-    if (snapshot->timer == NULL) {
-        snapshot->timer = calloc(1, sizeof(*snapshot->timer));
-        if (snapshot->timer == NULL) {
-            snapshot_reply_error(snapshot, "out of memory");
-            return;
-        }
-        (void)uv_timer_init(snapshot->v1->loop, snapshot->timer);
-    }
     /* Several chunks can fail together. Once one has succeeded, the others need not wait. */
     const uint64_t delay_ms = snapshot->retries > 0 ? SNAPSHOT_RETRY_MS : 0;
 
@@ -600,6 +600,123 @@ static bool restore_check_acls(struct snapshot_request *snapshot)
     return errmsg_fail(&snapshot->err, "%s restore with -without-acls (?without-acls)", loss);
 }
 
+static void restore_start(struct snapshot_request *snapshot);
+
+/* Continues after the backup, whose path is `text`, or which has failed for that reason. */
+static void restore_on_backed_up(struct snapshot_request *snapshot, bool saved, const char *text)
+{
+    const char *server = snapshot->v1->config->node_name;
+    struct errmsg *report = &snapshot->backed_up;
+
+    (void)uv_timer_stop(snapshot->timer);
+    backup_free(snapshot->backup);
+    snapshot->backup = NULL;
+    if (!saved && snapshot->needs_backup) {
+        (void)errmsg_set(report, 0,
+                         "nothing was restored, because %s has failed to back up the current "
+                         "state. If you cannot repair that, save a snapshot yourself, and restore "
+                         "with -force, which discards that state: %s",
+                         server, text);
+        snapshot_reply_error(snapshot, report->text);
+        return;
+    }
+    (void)errmsg_set(report, 0,
+                     saved ? "The previous state was saved on %s as %s"
+                           : "The previous state was NOT saved on %s: %s",
+                     server, text);
+    log_write(saved ? LOG_INFO : LOG_WARN, SNAPSHOT_HTTP_LOG, "%s", report->text);
+    restore_start(snapshot);
+}
+
+static void restore_on_backup_timer(uv_timer_t *timer)
+{
+    struct snapshot_request *snapshot = timer->data;
+    struct errmsg text;
+
+    if (snapshot_stopping(snapshot)) {
+        snapshot_reply_error(snapshot, "the server is shutting down");
+        return;
+    }
+    const enum backup_outcome outcome = backup_once_poll(snapshot->backup, &text);
+
+    if (outcome != BACKUP_PENDING) {
+        restore_on_backed_up(snapshot, outcome == BACKUP_SAVED, text.text);
+    }
+}
+
+/* Begins the backup, now that this server has all writes that were acknowledged before. */
+static void restore_on_current(void *context, enum consensus_error error,
+                               const struct consensus_freshness *freshness)
+{
+    struct snapshot_request *snapshot = context;
+
+    (void)freshness;
+    if (error != CONSENSUS_OK) {
+        restore_on_backed_up(snapshot, false, consensus_strerror(error));
+        return;
+    }
+    snapshot->timer->data = snapshot;
+    (void)uv_timer_start(snapshot->timer, restore_on_backup_timer, 0, SNAPSHOT_BACKUP_POLL_MS);
+}
+
+/* Saves the current state, and then calls restore_start again. */
+static void restore_back_up(struct snapshot_request *snapshot)
+{
+    const struct v1 *v1 = snapshot->v1;
+
+    snapshot->backup = backup_once_new(&(struct backup_options){.loop = v1->loop,
+                                                                .config = v1->config,
+                                                                .consensus = v1->consensus,
+                                                                .metrics = v1->metrics,
+                                                                .spool_dir = v1->spool_dir});
+    if (snapshot->backup == NULL) {
+        snapshot_reply_error(snapshot, "out of memory");
+        return;
+    }
+    consensus_read(v1->consensus, &snapshot->read, CONSENSUS_DEFAULT, restore_on_current, snapshot);
+}
+
+/* Returns false if memory runs out. */
+static bool restore_make_timer(struct snapshot_request *snapshot)
+{
+    if (snapshot->timer == NULL && (snapshot->timer = calloc(1, sizeof(uv_timer_t))) != NULL) {
+        (void)uv_timer_init(snapshot->v1->loop, snapshot->timer);
+    }
+    return snapshot->timer != NULL;
+}
+
+/* Checks the verified archive against the current state, and takes the next step. */
+static void restore_start(struct snapshot_request *snapshot)
+{
+    const struct config *config = snapshot->v1->config;
+
+    if (snapshot_stopping(snapshot)) {
+        snapshot_reply_error(snapshot, "the server is shutting down");
+    } else if (!restore_make_timer(snapshot)) {
+        snapshot_reply_error(snapshot, "out of memory");
+    } else if (!restore_read_state(snapshot)) {
+        snapshot_reply_error(snapshot, RESTORE_UNREADABLE_MESSAGE);
+    } else if (!restore_check_acls(snapshot)) {
+        snapshot_reply_error(snapshot, snapshot->err.text);
+    } else if (!restore_fits(snapshot)) {
+        snapshot_reply_error(snapshot,
+                             "not enough space to store the snapshot's state alongside the current "
+                             "state. Free disk space");
+    } else if (config->reloadable.backup.directory[0] != '\0' &&
+               snapshot->backed_up.text[0] == '\0' && snapshot->migration_serial == 0) {
+        /* A migration needs none. It replaces only an earlier copy, while writes wait. */
+        restore_back_up(snapshot);
+    } else {
+        if (config->auto_encrypt.allow_tls) {
+            snapshot->import.archive.origin.agent_cas = archive_agent_cas(snapshot->archive);
+        }
+        log_write(LOG_INFO, SNAPSHOT_HTTP_LOG, "restoring a snapshot: index=%llu records=%llu",
+                  (unsigned long long)archive_meta(snapshot->archive)->index,
+                  (unsigned long long)archive_record_count(snapshot->archive));
+        restore_propose(snapshot, COMMAND_RESTORE_BEGIN);
+    }
+}
+
 static void snapshot_work_done(uv_work_t *work, int status)
 {
     struct snapshot_request *snapshot = work->data;
@@ -616,27 +733,10 @@ static void snapshot_work_done(uv_work_t *work, int status)
         restore_on_read(snapshot);
     } else if (snapshot->rc != SNAPSHOT_OK) {
         snapshot_reply_error(snapshot, snapshot->err.text);
-    } else if (snapshot_stopping(snapshot) && snapshot->step != STEP_SAVE) {
-        snapshot_reply_error(snapshot, "the server is shutting down");
     } else if (snapshot->step == STEP_SAVE) {
         snapshot_reply_saved(snapshot);
-    } else if (!restore_read_state(snapshot)) {
-        snapshot_reply_error(snapshot, RESTORE_UNREADABLE_MESSAGE);
-    } else if (!restore_check_acls(snapshot)) {
-        snapshot_reply_error(snapshot, snapshot->err.text);
-    } else if (!restore_fits(snapshot)) {
-        snapshot_reply_error(snapshot,
-                             "not enough space to store the snapshot's state alongside the current "
-                             "state. Free disk space");
     } else {
-        if (snapshot->v1->config->auto_encrypt.allow_tls) {
-            snapshot->import.archive.origin.agent_cas = archive_agent_cas(snapshot->archive);
-        }
-
-        log_write(LOG_INFO, SNAPSHOT_HTTP_LOG, "restoring a snapshot: index=%llu records=%llu",
-                  (unsigned long long)archive_meta(snapshot->archive)->index,
-                  (unsigned long long)archive_record_count(snapshot->archive));
-        restore_propose(snapshot, COMMAND_RESTORE_BEGIN);
+        restore_start(snapshot);
     }
 }
 
@@ -731,6 +831,7 @@ static void snapshot_handle(struct http_request *request)
     snapshot->import = consul_import_begin(snapshot->v1->config->datacenter);
     snapshot->may_open = param_is_on(request, "without-acls");
     snapshot->reports_acls = param_is_on(request, "report-acls");
+    snapshot->needs_backup = param_is_on(request, "require-backup");
     snapshot->options.replaces_acls = param_is_on(request, "replace-acls");
     snapshot->unchecked = request->caller.unrestricted;
     snapshot->migration_serial = serial;

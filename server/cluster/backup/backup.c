@@ -1,10 +1,12 @@
-/* Schedules a server's backups, and prepares each archive for the helper process. */
+/* Schedules a server's backups, takes one before a restore, and prepares each archive for the
+ * helper process. */
 
 #include "server/cluster/backup/backup.h"
 
 #include <ctype.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -38,6 +40,7 @@ enum {
      * the copies are for a backup's temporary files, and the rest is for the log and snapshots. */
     BACKUP_RESERVE_COPIES = 5,
     BACKUP_RESERVE_UNITS = BACKUP_HELPER_MARGIN_UNITS,
+    BACKUP_ONCE_RETAIN = 10, /* the number of backups from before a restore that are kept */
 };
 
 /* The archive of one backup. It belongs to the worker thread while that runs. */
@@ -71,8 +74,11 @@ struct backup {
     bool working;
     uv_work_t work;
     struct backup_archive archive;
-    struct script *helper; /* NULL unless the helper process exists */
-    bool reported;         /* The helper has exited or timed out. */
+    struct script *helper;       /* NULL unless the helper process exists */
+    bool reported;               /* The helper has exited or timed out. */
+    bool once;                   /* This is the backup before a restore, and not the schedule. */
+    enum backup_outcome outcome; /* It is read only with `once`. */
+    char name[NAME_MAX + 1];     /* of the file that the last helper was to store */
 };
 
 /* Puts a problem into the status, or an empty text for none. Returns true if it is a new problem. A
@@ -90,7 +96,8 @@ static void backup_fail(struct backup *backup, struct slice reason)
 {
     metrics_count(backup->options.metrics, METRIC_BACKUP_FAILURES, 1);
     backup->continues = false;
-    if (backup_set_error(backup, reason)) {
+    backup->outcome = backup->outcome == BACKUP_PENDING ? BACKUP_FAILED : backup->outcome;
+    if (backup_set_error(backup, reason) && !backup->once) {
         log_write(LOG_ERROR, BACKUP_LOG, "the scheduled backup failed and will be retried: %s",
                   backup->status.error);
     }
@@ -139,6 +146,7 @@ static void helper_on_report(void *context, enum probe_status result, struct sli
     backup->awaited_bytes = 0;
     (void)helper_take_number(&output, BACKUP_HELPER_AWAITED, &backup->awaited_bytes);
     if (saved) {
+        backup->outcome = BACKUP_SAVED;
         log_write(LOG_INFO, BACKUP_LOG,
                   "saved and verified a backup: directory=%s index=%" PRIu64 " bytes=%" PRIu64,
                   backup->settings.directory, archive->index, archive->bytes);
@@ -153,7 +161,7 @@ static void helper_on_report(void *context, enum probe_status result, struct sli
         (void)errmsg_set(&err, -1, "the process that writes to %.200s did not finish: %.*s",
                          backup->settings.directory, (int)output.size, output.data);
         backup_fail(backup, slice_from_text(err.text));
-    } else if (archive->lacks_space && backup->continues) {
+    } else if (archive->lacks_space && (backup->continues || backup->once)) {
         backup_fail(backup, SLICE_LITERAL(BACKUP_HELPER_DATA_DIR_FULL));
     } else {
         backup->continues = archive->fd >= 0 && archive->lacks_space;
@@ -185,7 +193,7 @@ static json_t *helper_owner(const struct backup *backup)
         *at = isalnum((unsigned char)*at) || *at == '-' || *at == '.' ? *at : '_';
     }
     uuid_format(consensus_cluster_id(backup->options.consensus), cluster);
-    return json_sprintf("%s-%.8s", node, cluster);
+    return json_sprintf("%s%s-%.8s", backup->once ? "before-restore_" : "", node, cluster);
 }
 
 static bool helper_add_number(json_t *args, uint64_t number)
@@ -201,9 +209,13 @@ static void helper_start(struct backup *backup)
     /* /proc names the running program even after an upgrade, but a bare root has no /proc. */
     const char *program =
         access("/proc/self/exe", F_OK) == 0 ? "/proc/self/exe" : (const char *)getauxval(AT_EXECFN);
-    json_t *args = json_pack("[s, s, s*, s, o]", program, BACKUP_HELPER_OPTION,
-                             settings->by_default ? BACKUP_HELPER_MARGIN : NULL,
-                             settings->directory, helper_owner(backup));
+    json_t *owner = helper_owner(backup);
+
+    backup_helper_name(backup->name, sizeof(backup->name), archive->time_ms,
+                       owner != NULL ? json_string_value(owner) : "", archive->index);
+    json_t *args =
+        json_pack("[s, s, s*, s, o]", program, BACKUP_HELPER_OPTION,
+                  settings->by_default ? BACKUP_HELPER_MARGIN : NULL, settings->directory, owner);
     const struct script_spec spec = {.args = args,
                                      .input_fd = archive->fd < 0 ? 0 : archive->fd,
                                      .timeout_ms =
@@ -416,6 +428,36 @@ struct backup *backup_new(const struct backup_options *options)
     return backup;
 }
 
+struct backup *backup_once_new(const struct backup_options *options)
+{
+    struct backup *backup = backup_new(options);
+
+    if (backup != NULL) {
+        backup->once = backup->listed = true;
+        backup->enabled_ms = uv_now(options->loop);
+        backup->settings = options->config->reloadable.backup;
+        backup->settings.retain = BACKUP_ONCE_RETAIN;
+        backup->settings.interval_ms = 0; /* The helper gets BACKUP_TIMEOUT_MS_MIN. */
+    }
+    return backup;
+}
+
+enum backup_outcome backup_once_poll(struct backup *backup, struct errmsg *text)
+{
+    /* The start waits for the end of a change of the servers, as during a rebuild. */
+    if (backup->outcome == BACKUP_PENDING && !backup_is_busy(backup)) {
+        backup->status.overdue =
+            duration_since_ms(backup->enabled_ms, uv_now(backup->options.loop)) > BACKUP_GRACE_MS;
+        archive_start(backup, wall_now_ms());
+    }
+    if (backup->outcome == BACKUP_SAVED) {
+        (void)errmsg_set(text, 0, "%s/%s", backup->settings.directory, backup->name);
+    } else {
+        (void)errmsg_set(text, 0, "%s", backup->status.error);
+    }
+    return backup->outcome;
+}
+
 const struct backup_status *backup_status(const struct backup *backup)
 {
     return &backup->status;
@@ -427,7 +469,9 @@ void backup_free(struct backup *backup)
         return;
     }
     backup->freed = true;
-    if (backup->helper != NULL) {
+    if (backup->helper != NULL && backup->once && backup->reported) {
+        script_cancel(backup->helper); /* The server keeps running, and must collect it. */
+    } else if (backup->helper != NULL) {
         /* The archive stays open until the exit, because a worker may be passing it on right now.
          */
         script_abandon(backup->helper);

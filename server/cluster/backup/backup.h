@@ -38,6 +38,18 @@ void backup_tick(struct backup *backup);
  * for the worker thread. Accepts NULL. */
 void backup_free(struct backup *backup);
 
+/* --- the backup before a restore. These backups have their own names and retention, so that they
+ * neither displace scheduled backups nor are displaced by them. --- */
+
+enum backup_outcome { BACKUP_PENDING, BACKUP_SAVED, BACKUP_FAILED };
+
+/* Returns an owned backup of the store, or NULL if memory runs out. The configuration must have a
+ * backup directory. Free it with backup_free, and call no other function above. */
+struct backup *backup_once_new(const struct backup_options *options);
+/* Advances such a backup. Call it repeatedly while it is BACKUP_PENDING, which ends even if the
+ * directory is frozen. `text` then receives the file's path, or the reason for the failure. */
+enum backup_outcome backup_once_poll(struct backup *backup, struct errmsg *text);
+
 /* Appends the Raft servers in hashicorp/raft's JSON format, for archive_cluster.servers. */
 void backup_put_servers(struct buffer *out, const struct consensus *consensus);
 

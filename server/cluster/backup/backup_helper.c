@@ -298,23 +298,32 @@ static int helper_compare(struct helper *helper, int fd)
     return 0;
 }
 
+void backup_helper_name(char *out, size_t out_bytes, uint64_t time_ms, const char *owner,
+                        uint64_t index)
+{
+    const time_t seconds = (time_t)(time_ms / 1000);
+    char time_text[32] = "";
+    struct tm fields;
+
+    if (gmtime_r(&seconds, &fields) != NULL) {
+        (void)strftime(time_text, sizeof(time_text), TIME_FORMAT, &fields);
+    }
+    (void)snprintf(out, out_bytes, "%s-%.128s-%" PRIu64 SUFFIX, time_text, owner, index);
+}
+
 /* Stores the archive and sets the name of `file`. The name appears only after the verification. */
 static int helper_store(struct helper *helper, struct backup_file *file)
 {
-    const time_t seconds = (time_t)(file->time_ms / 1000);
-    char time_text[32] = "", partial[sizeof(file->name) + sizeof(PARTIAL)];
+    char partial[sizeof(file->name) + sizeof(PARTIAL)];
     struct stat archive;
-    struct tm fields;
 
-    if (gmtime_r(&seconds, &fields) == NULL || fstat(STDIN_FILENO, &archive) != 0) {
+    if (fstat(STDIN_FILENO, &archive) != 0) {
         return errmsg_set_errno(&helper->err, -1, "cannot examine the snapshot");
     }
     if (helper_free_space(helper, (uint64_t)archive.st_size, true) != 0) {
         return -1;
     }
-    (void)strftime(time_text, sizeof(time_text), TIME_FORMAT, &fields);
-    (void)snprintf(file->name, sizeof(file->name), "%s-%.128s-%" PRIu64 SUFFIX, time_text,
-                   helper->owner, file->index);
+    backup_helper_name(file->name, sizeof(file->name), file->time_ms, helper->owner, file->index);
     (void)snprintf(partial, sizeof(partial), "%s" PARTIAL, file->name);
     const int fd = open(partial, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
 

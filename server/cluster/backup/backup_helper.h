@@ -28,6 +28,9 @@
  * than RETAIN backups fit. Unless it has failed to store the archive or to free the space, it then
  * prints BACKUP_HELPER_NEWEST and the Unix time of the newest backup in milliseconds, or 0. */
 
+#include <stddef.h>
+#include <stdint.h>
+
 #define BACKUP_HELPER_OPTION "--backup-helper"
 #define BACKUP_HELPER_MARGIN "--margin"
 #define BACKUP_HELPER_NEWEST "newest="
@@ -37,6 +40,9 @@
 
 enum { BACKUP_HELPER_MARGIN_UNITS = 8 }; /* the margin, in units of the volume (volume.h) */
 
+/* Writes the name of the backup with these arguments of the helper, truncated if necessary. */
+void backup_helper_name(char *out, size_t out_bytes, uint64_t time_ms, const char *owner,
+                        uint64_t index);
 /* Runs the helper with the arguments after BACKUP_HELPER_OPTION, and returns the exit status. */
 int backup_helper_main(int argc, char **argv);
 

@@ -1,15 +1,20 @@
-"""Tests scheduled backups: the schedule, the files, and backup disks that are full or frozen."""
+"""Tests backups: the schedule, the files, backup disks that are full or frozen, the backup before a
+restore, and trial restores."""
 import contextlib
 import json
 import os
 import pathlib
 import random
+import re
+import select
 import shutil
+import socket
 import time
+import uuid
 
 import pytest
 
-from harness import BINARY, PATIENT, Site, run_program, wait_for
+from harness import BINARY, PATIENT, SERF_PORT, Site, run_program, wait_for
 from harness.topics import reverts
 from harness.topics.backups import backups, change, scheduled, status, wait_backups
 from harness.topics.doctor import findings
@@ -35,6 +40,62 @@ def test_backups_are_rotated_and_restore_a_rebuilt_cluster(tmp_path):
         assert server.request("GET", "/v1/kv/k?raw")[2] == b"v" and all(
             path.exists() for path in kept
         )
+
+
+def test_a_restore_first_saves_what_it_discards(tmp_path):
+    directory = tmp_path / "backups"
+    with scheduled(directory, retain=1) as site:
+        server = site.servers[0]
+        server.cli("snapshot", "save", "old.snap", check=True)
+        old = pathlib.Path(site.dir, "old.snap").read_bytes()
+        server.store("k", "important")
+        server.cli("snapshot", "restore", "-dry-run", "old.snap", check=True)
+        assert not list(directory.glob("*before-restore*"))
+
+        output = server.cli("snapshot", "restore", "old.snap", check=True).stdout
+        (saved,) = re.findall("previous state was saved on %s as (.*)" % server.name, output)
+        assert server.request("GET", "/v1/kv/k")[0] == 404
+        # Neither another client's restore nor the schedule displaces the file.
+        assert server.request("PUT", "/v1/snapshot", old)[::2] == (200, b"")
+        wait_backups(server, 2)
+        assert len(list(directory.glob("*before-restore*"))) == 2
+        server.cli("snapshot", "restore", saved, check=True)
+        assert server.request("GET", "/v1/kv/k?raw")[2] == b"important"
+
+        change(server, directory=str(tmp_path / "missing" / "backups"))
+        refused = server.cli("snapshot", "restore", "old.snap")
+        assert refused.returncode == 1 and re.search("-force.*cannot use", refused.stderr)
+        assert server.request("GET", "/v1/kv/k")[0] == 200
+        assert "NOT saved" in server.cli("snapshot", "restore", "-force", "old.snap").stdout
+        assert server.request("GET", "/v1/kv/k")[0] == 404
+        assert server.request("PUT", "/v1/snapshot", old)[::2] == (200, b"")
+
+
+def test_a_trial_restore_contacts_no_node_of_the_snapshot():
+    """The original site would report the trial server as a second cluster. A node that is
+    registered after the restore shows when the server looks for the nodes that gossip lacks."""
+
+    def register(server, name, listener):
+        check = {"CheckID": "serfHealth", "Name": "serf", "Status": "passing"}
+        node = {"Node": name, "ID": str(uuid.uuid4()), "Address": listener.getsockname()[0]}
+        server.call("PUT", "/v1/catalog/register", node | {"Check": check})
+
+    with contextlib.ExitStack() as stack:
+        trial = stack.enter_context(Site(1))
+        restored, later = (
+            stack.enter_context(socket.create_server((trial.address_of(number), SERF_PORT)))
+            for number in (100, 101)
+        )
+        with Site(1) as original:
+            register(original.servers[0], "restored", restored)
+            snapshot = original.servers[0].request("GET", "/v1/snapshot")[2]
+        while select.select([restored], [], [], 0)[0]:
+            restored.accept()[0].close()
+
+        trial.servers[0].call("PUT", "/v1/snapshot", snapshot)
+        register(trial.servers[0], "the-later-one", later)
+        assert select.select([later], [], [], 60)[0]
+        assert not select.select([restored], [], [], 1)[0]
 
 
 def test_a_restart_continues_the_schedule_and_removes_a_partial_file(tmp_path):

@@ -705,21 +705,34 @@ json_t *hcl_parse(struct slice text, struct errmsg *err)
     return hcl_parse_with(text, (struct hcl_options){0}, err);
 }
 
+json_t *hcl_parse_json(struct slice bytes, size_t flags, struct errmsg *err)
+{
+    json_t *value = text_parse_json(bytes, flags, err);
+
+    if (value != NULL || err == NULL || text_read(&bytes, NULL) != TEXT_OK) {
+        return value;
+    }
+    /* Text that only `flags` rule out has a correct syntax. */
+    json_t *strict = text_parse_json(bytes, JSON_DECODE_ANY | JSON_ALLOW_NUL, NULL);
+    json_t *loose = hcl_read((struct hcl){.options.syntax = HCL_SYNTAX_LOOSE_JSON}, bytes);
+
+    if (strict == NULL && loose != NULL) {
+        const struct errmsg cause = *err;
+
+        (void)errmsg_set(err, -1, "%s. JSON has no comments, and commas only between items",
+                         cause.text);
+    }
+    json_decref(strict);
+    json_decref(loose);
+    return NULL;
+}
+
 json_t *hcl_parse_with(struct slice text, struct hcl_options options, struct errmsg *err)
 {
     if (options.syntax == HCL_SYNTAX_JSON) {
-        json_t *checked = text_parse_json(text, JSON_DECODE_ANY, err);
+        json_t *checked = hcl_parse_json(text, JSON_DECODE_ANY, err);
 
         if (checked == NULL) {
-            json_t *loose = hcl_read((struct hcl){.options.syntax = HCL_SYNTAX_LOOSE_JSON}, text);
-
-            if (loose != NULL && err != NULL) {
-                const struct errmsg cause = *err;
-
-                (void)errmsg_set(err, -1, "%s. JSON has no comments, and commas only between items",
-                                 cause.text);
-            }
-            json_decref(loose);
             return NULL;
         }
         json_decref(checked);

@@ -64,6 +64,8 @@ struct hcl_options {
 /* Like hcl_parse, with options. The caller passes the text through text_read first. No message
  * quotes the text, because it may contain secrets. */
 json_t *hcl_parse_with(struct slice text, struct hcl_options options, struct errmsg *err);
+/* Like text_parse_json, but adds a hint to `err` if the text has comments or extra commas. */
+json_t *hcl_parse_json(struct slice bytes, size_t flags, struct errmsg *err);
 /* Parses HCL, or strict JSON if hcl_is_json says so. Ownership is as in hcl_parse. Returns NULL
  * with a message in `err` if the text is malformed or violates `repeats`. */
 json_t *hcl_parse_either(struct slice text, enum hcl_repeats repeats, struct errmsg *err);

@@ -10,6 +10,9 @@
 #include "kv/util/errmsg.h"
 #include "kv/util/slice.h"
 
+/* Follows the message for a JSON file that holds one string instead of an object or a list. */
+#define TEXT_ENCODED_TWICE ". A template may have encoded it twice"
+
 enum text_result {
     TEXT_OK,
     /* A byte is not UTF-8. A reader that can pass over it, as in a comment, may continue. */

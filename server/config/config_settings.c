@@ -782,8 +782,7 @@ int config_settings_read(struct config_settings *settings, const char *name, str
         config_read_section(settings, &location, "", root, 0, err);
     } else if (root != NULL && !json_is_null(root)) {
         rc = errmsg_set(err, -1, "failed to parse %s: expected an object, got '%s'%s", name,
-                        config_type_name(root),
-                        json_is_string(root) ? ". A template may have encoded it twice" : "");
+                        config_type_name(root), json_is_string(root) ? TEXT_ENCODED_TWICE : "");
     }
     json_decref(settings->positions);
     json_decref(settings->assigned);

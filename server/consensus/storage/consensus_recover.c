@@ -21,6 +21,7 @@
 #include <unistd.h>
 
 #include "server/base/file.h"
+#include "server/base/hcl.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/base/text.h"
@@ -153,7 +154,10 @@ static int recover_read_peers(const json_t *root, const struct consensus *consen
 
     if (!json_is_array(root) || json_array_size(root) == 0 ||
         json_array_size(root) > RAFT_SERVERS_MAX) {
-        return recover_fail(err, path, "the file must contain a list of 1 to 16 peers");
+        return errmsg_set(err, STORE_ECORRUPT,
+                          "recovery failed to parse %.300s: the file must contain a list of 1 to "
+                          "16 peers%s",
+                          path, json_is_string(root) ? TEXT_ENCODED_TWICE : "");
     }
     memset(out, 0, sizeof(*out));
     for (size_t i = 0; i < json_array_size(root); i++) {
@@ -181,8 +185,9 @@ static int recover_read(const struct consensus *consensus, const struct raft_con
     struct buffer text = {0};
     struct errmsg cause;
     const int error = file_read(path, RECOVER_FILE_BYTES_MAX, &text);
-    json_t *root =
-        error == 0 ? text_parse_json(buffer_slice(&text), JSON_REJECT_DUPLICATES, &cause) : NULL;
+    json_t *root = error == 0 ? hcl_parse_json(buffer_slice(&text),
+                                               JSON_REJECT_DUPLICATES | JSON_DECODE_ANY, &cause)
+                              : NULL;
 
     buffer_deinit(&text);
     if (error != 0) {

@@ -534,6 +534,9 @@ static void a_mistake_in_peers_json_changes_nothing(void **state)
     static const char *const cases[][2] = {
         {"[" PEER(OTHER_ID, ""), "failed to parse"},
         {"[]", "1 to 16 peers"},
+        {"[" PEER(OTHER_ID, "") ",]", "commas only between items"},
+        {"\xef\xbb\xbf[" PEER(OTHER_ID, "") "] // db-11", "JSON has no comments"},
+        {"\"[]\"", "encoded it twice"},
         {"[" PEER("server-0", "") "]", "needs the \"id\""},
         {"[{\"id\": \"" OTHER_ID "\"}]", "needs an \"address\""},
         {"[" PEER(OTHER_ID, ", \"non_voter\": 1") "]", "true or false"},

@@ -98,14 +98,39 @@ static void keyring_warn_of_absent(const struct cli_call *call)
     json_decref(members);
 }
 
+/* Appends the request for the key that `argument` gives, which may be "-" or "@FILE". No base64
+ * text has those forms. Prints an error and returns false on failure. */
+static bool keyring_put_key(struct buffer *body, const char *argument)
+{
+    struct buffer bytes = {0};
+    struct errmsg err;
+    bool good = cli_read_data(argument, &bytes);
+    struct slice key = buffer_slice(&bytes);
+
+    if (good && !cli_take_word(&key, &err)) {
+        good = cli_fail("Error reading the key: %s:%s", cli_data_name(argument), err.text) == 0;
+    } else if (good && key.size == 0) {
+        good = cli_fail("Error reading the key: %s is empty", cli_data_name(argument)) == 0;
+    } else if (good) {
+        json_open(body, '{');
+        json_member_string(body, "Key", key);
+        buffer_append_char(body, '}');
+    }
+    buffer_deinit(&bytes);
+    return good;
+}
+
 static int keyring_run(const struct cli_call *call, enum keyring_action action, const char *path)
 {
-    const char *key = cli_option(call, keyring_actions[action].flag);
     struct buffer body = {0};
     struct errmsg err = {""};
     json_t *pools = NULL;
     int rc;
 
+    if (action > KEYRING_LIST_PRIMARY &&
+        !keyring_put_key(&body, cli_option(call, keyring_actions[action].flag))) {
+        return 1;
+    }
     cli_printf("==> %s\n", keyring_actions[action].announcement);
     /* Show the announcement now, because the request takes several seconds if a member does not
      * reply. */
@@ -115,9 +140,6 @@ static int keyring_run(const struct cli_call *call, enum keyring_action action, 
         rc = pools == NULL ? -1 : 0;
         keyring_print(pools, action == KEYRING_LIST ? "Keys" : "PrimaryKeys");
     } else {
-        json_open(&body, '{');
-        json_member_text(&body, "Key", key);
-        buffer_append_char(&body, '}');
         rc = cli_send_buffered(call, keyring_actions[action].method, path, buffer_slice(&body),
                                NULL, &err);
     }

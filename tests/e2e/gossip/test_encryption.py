@@ -58,9 +58,12 @@ def test_a_running_cluster_is_encrypted_and_gets_another_key():
         assert keys(agent) == {OLD: "4/4"}
 
         new = agent.cli("keygen", check=True).stdout.strip()
-        for action in ("install", "use", "remove"):
-            response = agent.cli("keyring", "-%s=%s" % (action, OLD if action == "remove" else new))
-            assert response.returncode == 0, response.stderr
+        with open(os.path.join(cluster.dir, "new.key"), "w", encoding="utf-8-sig") as file:
+            file.write(new + "\r\n")
+        assert "stdin is empty" in agent.cli("keyring", "-install", "-", input="\n").stderr
+        agent.cli("keyring", "-install", "@new.key", check=True)
+        agent.cli("keyring", "-use", "-", input=new + "\n", check=True)
+        agent.cli("keyring", "-remove=" + OLD, check=True)
         assert keys(cluster.servers[0]) == {new: "4/4"}
         assert (
             "Removing the primary key is not allowed"

@@ -69,14 +69,11 @@ def test_set_up_monitoring(site):
 
 
 def test_rotate_the_gossip_key_and_the_tokens_of_the_primary(site):
-    keys = {
-        "OLD": re.search(r'encrypt = "(.*)"', (site.app.config_dir / "site.hcl").read_text())[1],
-        "NEW": site.app.run("proconsul keygen").strip(),
-    }
     with site.undisturbed() as primary:
-        site.app.run(
-            guide("security", "rotate-key", **keys) + guide("security", "update-key", **keys)
-        )
+        site.app.run(guide("security", "rotate-key"))
+        keys = {name: site.app.run("cat %s.key" % name.lower()).strip() for name in ("OLD", "NEW")}
+        assert 'encrypt = "%s"' % keys["OLD"] in (site.app.config_dir / "site.hcl").read_text()
+        site.app.run(guide("security", "update-key", **keys))
         site.app.run(
             guide("security", "reissue", **{"db-11": primary.name}).strip()
             + " -database %s -scope billing" % primary.name

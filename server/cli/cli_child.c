@@ -238,7 +238,8 @@ size_t cli_job_signal(pid_t first, int number)
     for (const struct dirent *entry; (entry = readdir(processes)) != NULL;) {
         const pid_t pid = (pid_t)strtol(entry->d_name, NULL, 10);
 
-        if (pid > 0 && pid != first && pid != getpid() && getsid(pid) == getsid(0) && job_contains(pid)) {
+        if (pid > 0 && pid != first && pid != getpid() && getsid(pid) == getsid(0) &&
+            job_contains(pid)) {
             (void)kill(pid, number); /* A process of another user still counts. */
             count++;
         }

@@ -39,8 +39,9 @@ void cli_child_kill(pid_t *pid, int *status);
  * do. It gets no process group of its own, which would cut it off from the terminal, and would miss
  * the programs that start their own group, such as `timeout`. */
 
-/* Makes this process, which cli_child_fork has started, the parent of all orphans of the job that it
- * starts next. It blocks all signals, and receives SIGTERM instead of SIGKILL if its parent dies. */
+/* Makes this process, which cli_child_fork has started, the parent of all orphans of the job that
+ * it starts next. It blocks all signals, and receives SIGTERM instead of SIGKILL if its parent
+ * dies. */
 void cli_job_adopt(void);
 /* Sends signal `number` to the child `first`, unless that is 0, and then to the rest of the job.
  * Returns the number of those other processes, which is 0 if /proc cannot be read. */

@@ -48,7 +48,7 @@ enum {
     /* The release after a job that is shorter than this needs no new connection. */
     LOCK_KEEP_CONNECTION_MS = 1000,
     LOCK_CHILD_GRACE_MS = 5000, /* time between sending SIGTERM and SIGKILL to the job */
-    LOCK_JOB_POLL_MS = 200, /* No signal says that a process of the job has become a daemon. */
+    LOCK_JOB_POLL_MS = 200,     /* No signal says that a process of the job has become a daemon. */
 };
 
 #define LOCK_FLAGS "3304740253564472344"

@@ -2,7 +2,9 @@
 import contextlib
 import os
 import pathlib
+import re
 import signal
+import subprocess
 import time
 
 import psutil
@@ -14,10 +16,12 @@ TTL_S = 15
 
 
 @contextlib.contextmanager
-def running_job(host, directory, holders=1, then="exit"):
+def running_job(host, directory, holders=1, then="exit", around="%s"):
     """Yields the command's process once its job runs. On SIGTERM, the job creates `stopped` and
-    runs `then`."""
-    job = "trap 'touch stopped; %s' TERM; touch started; while sleep 0.1; do :; done" % then
+    runs `then`. `around` is a shell command that runs the script `%s`."""
+    script = "trap 'touch stopped; %s' TERM; touch started; while :; do sleep 0.1; done" % then
+    (directory / "job").write_text(script)
+    job = around % ". ./job"
     address = "%s:%d" % (host.address, HTTP_PORT)
     command = [BINARY, "lock", "-http-addr", address, "-n", str(holders), "job", job]
     with Process("lock", command, str(directory / "log"), cwd=directory) as process:
@@ -45,6 +49,85 @@ def test_the_job_is_stopped_when_the_lock_is_lost(tmp_path, lose, holders):
             process.wait_exit(1, 60)
             assert (tmp_path / "stopped").exists()
             assert "Lock lost" in process.log() and "not renewed" not in process.log()
+
+
+def end_the_session(server, _):
+    destroy_the_session(server)
+
+
+def kill_the_server(server, _):
+    server.kill()
+
+
+def terminate_the_command(_, process):
+    process.terminate()
+
+
+def kill_the_command(_, process):
+    process.expect_exit(-signal.SIGKILL)
+    os.kill(process.pid, signal.SIGKILL)
+
+
+def processes_in(directory):
+    found = psutil.process_iter(["cwd", "cmdline"])
+    return [one.info["cmdline"] for one in found if one.info["cwd"] == str(directory)]
+
+
+@pytest.mark.parametrize(
+    "event, around",
+    [
+        (end_the_session, "(%s) | cat"),
+        (kill_the_server, "timeout 600 sh -c '%s'; touch next"),  # It has its own process group.
+        (terminate_the_command, "(%s) &"),
+        (kill_the_command, "(%s) | cat"),
+    ],
+)
+def test_all_processes_of_the_job_are_stopped(tmp_path, event, around):
+    with Site(size=1) as site:
+        with running_job(site.servers[0], tmp_path, then="sleep 1; exit", around=around) as process:
+            event(site.servers[0], process)
+            process.wait()
+            if event is kill_the_command:
+                wait_for("the end of the job", lambda: not processes_in(tmp_path))
+            assert not processes_in(tmp_path) and not (tmp_path / "next").exists()
+            assert (tmp_path / "stopped").exists()
+
+
+def test_the_lock_is_held_for_background_processes_but_not_for_daemons():
+    job = "setsid sleep 600 >/dev/null 2>&1 & echo $!; (sleep 0.5; %s kv get -detailed job/.lock) &"
+    with Site(size=1) as site:
+        daemon, key = (
+            site.servers[0].cli("lock", "job", job % BINARY, check=True).stdout.split("\n", 1)
+        )
+        os.kill(int(daemon), signal.SIGKILL)
+        assert re.search(r"Session +[0-9a-f]{8}-", key)
+
+
+def test_a_job_reads_the_terminal_and_is_stopped_by_ctrl_c(tmp_path):
+    job = 'read line; echo "$line" >typed; sleep 600 | cat'
+    ours, theirs = os.openpty()
+    with Site(size=1) as site, open(ours, "wb", 0) as keyboard, open(theirs, "rb") as terminal:
+        address = "%s:%d" % site.servers[0].endpoint()
+        command = [
+            "setsid",
+            "--ctty",
+            BINARY,
+            "lock",
+            "-http-addr",
+            address,
+            "-pass-stdin",
+            "job",
+            job,
+        ]
+        with subprocess.Popen(command, stdin=terminal, cwd=tmp_path) as process:
+            try:
+                keyboard.write(b"hello\n")
+                wait_for("the input", lambda: (tmp_path / "typed").read_text() == "hello\n")
+                keyboard.write(b"\x03")
+                assert process.wait(60) == 0 and not processes_in(tmp_path)
+            finally:
+                process.kill()
+        assert site.servers[0].get_json("/v1/session/list") == []
 
 
 def test_a_running_job_costs_the_agent_one_connection(tmp_path):
@@ -92,7 +175,7 @@ def test_the_lock_is_released_if_the_job_and_the_helpers_get_sigterm(tmp_path):
     """systemd stops a unit in this way. The end of a helper is then no loss of contact."""
     with Site(size=1) as site, running_job(site.servers[0], tmp_path) as process:
         children = pathlib.Path("/proc/%d/task/%d/children" % (process.pid, process.pid))
-        wait_for("the job and both helpers", lambda: len(children.read_text().split()) == 3, 30)
+        wait_for("the three helpers", lambda: len(children.read_text().split()) == 3, 30)
         for pid in children.read_text().split():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(int(pid), signal.SIGTERM)

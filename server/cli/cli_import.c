@@ -158,18 +158,6 @@ static bool import_plan_entry(struct import *import, json_t *object, size_t numb
     return good;
 }
 
-/* Replaces `err` if the reader of agents' files adds a hint to it. */
-static void import_explain(struct slice text, struct errmsg *err)
-{
-    struct errmsg explained = {""};
-
-    (void)text_read(&text, NULL);
-    json_decref(hcl_parse_with(text, (struct hcl_options){.syntax = HCL_SYNTAX_JSON}, &explained));
-    if (slice_starts_with(slice_from_text(explained.text), slice_from_text(err->text))) {
-        *err = explained;
-    }
-}
-
 /* Fills import->writes from the text of an export. Prints an error and returns false on failure. */
 static bool import_plan(struct import *import, struct slice text)
 {
@@ -181,11 +169,8 @@ static bool import_plan(struct import *import, struct slice text)
 
     json_quote_flags(&quoted, text, FLAGS_DEPTH);
     if (!quoted.failed) {
-        list = text_parse_json(buffer_slice(&quoted),
-                               JSON_REJECT_DUPLICATES | JSON_DECODE_ANY | JSON_ALLOW_NUL, &err);
-    }
-    if (list == NULL && !quoted.failed) {
-        import_explain(buffer_slice(&quoted), &err);
+        list = hcl_parse_json(buffer_slice(&quoted),
+                              JSON_REJECT_DUPLICATES | JSON_DECODE_ANY | JSON_ALLOW_NUL, &err);
     }
     buffer_deinit(&quoted);
     if (list == NULL) {
@@ -194,7 +179,7 @@ static bool import_plan(struct import *import, struct slice text)
         good = cli_fail("Cannot unmarshal data: %s: expected a JSON array of entries, found a "
                         "JSON %s%s",
                         import->source, json_go_type(list),
-                        json_is_string(list) ? ". A template may have encoded it twice" : "") == 0;
+                        json_is_string(list) ? TEXT_ENCODED_TWICE : "") == 0;
     }
     for (size_t i = 0; good && i < json_array_size(list); i++) {
         good = import_plan_entry(import, json_array_get(list, i), i + 1);

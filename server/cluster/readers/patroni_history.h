@@ -43,7 +43,8 @@ struct patroni_observation {
 /* The states of a cluster whose duration matters. */
 enum patroni_state {
     PATRONI_STATE_NO_COMMITS, /* The answer for commits is "no", and it is no standby cluster. */
-    PATRONI_STATE_NO_NAME,    /* The lock is free, or DNS does not name exactly its holder. */
+    /* That applies, or the lock is free, or DNS does not name exactly its holder. */
+    PATRONI_STATE_OUTAGE,
     PATRONI_STATE_PAUSED,
     PATRONI_STATE_HIDDEN_SUCCESSOR, /* DNS would not name the next primary. */
     PATRONI_STATE_NO_READERS,       /* Checks leave a name for readers empty. */

@@ -512,7 +512,10 @@ static void predict_commits(const struct model *model)
                 patroni_check_contact(leader->body) == PATRONI_DOWN)) {
         /* The holder's check passes whatever the state of its PostgreSQL. */
         note(model, PREDICT_PRIMARY_DOWN, NULL);
-    } else if (patroni_json_is(role, "promoted") && !patroni_api_is_promoted(leader->body)) {
+    } else if ((patroni_json_is(role, "promoted") ||
+                (patroni_json_is(role, "replica") && leader->body.size > 0)) &&
+               !patroni_api_is_promoted(leader->body)) {
+        /* A holder in a crash loop alternates between these roles. */
         note(model, PREDICT_PROMOTING, NULL);
     } else {
         if (leader->contact != PATRONI_RESPONDS) {

@@ -43,18 +43,10 @@ bool patroni_state_lasts(const struct patroni_cluster *cluster, enum patroni_sta
                                       &health->expires_ms);
 }
 
-static enum patroni_severity critical_if(bool lasting)
-{
-    return lasting ? PATRONI_CRITICAL : PATRONI_WARNING;
-}
-
 enum patroni_state patroni_state_of(enum patroni_problem problem)
 {
-    if (problem == PATRONI_NO_COMMITS) {
-        return PATRONI_STATE_NO_COMMITS;
-    }
-    if (problem >= PATRONI_NO_PRIMARY && problem < PATRONI_NO_COMMITS) {
-        return PATRONI_STATE_NO_NAME;
+    if (problem >= PATRONI_NO_PRIMARY && problem <= PATRONI_NO_COMMITS) {
+        return PATRONI_STATE_OUTAGE;
     }
     return PATRONI_STATES;
 }
@@ -69,21 +61,16 @@ void patroni_rate(struct patroni_cluster *cluster)
     const bool unnamed = has[PATRONI_NO_PRIMARY] || has[PATRONI_WRONG_NAME] ||
                          has[PATRONI_SHARED_NAME] || has[PATRONI_NOT_IN_DNS];
 
-    /* An outage of commits must not seem to begin again when its holder loses the lock. */
-    if (history != NULL && has[PATRONI_NO_PRIMARY] &&
-        history->since_ms[PATRONI_STATE_NO_NAME] == 0) {
-        history->since_ms[PATRONI_STATE_NO_NAME] = history->since_ms[PATRONI_STATE_NO_COMMITS];
-    }
-    const bool no_commits =
-        patroni_state_lasts(cluster, PATRONI_STATE_NO_COMMITS, blocked, PATRONI_OUTAGE_MS);
-    const bool no_name =
-        patroni_state_lasts(cluster, PATRONI_STATE_NO_NAME, unnamed, PATRONI_OUTAGE_MS);
+    /* These problems share their time, because one outage can pass through all of them. */
+    const bool outage =
+        patroni_state_lasts(cluster, PATRONI_STATE_OUTAGE, blocked || unnamed, PATRONI_OUTAGE_MS);
 
     if (patroni_state_lasts(cluster, PATRONI_STATE_PAUSED,
                             health->paused && !cluster->facts.outdated, PAUSE_MS)) {
         patroni_flag(cluster, PATRONI_LONG_PAUSE, SLICE_EMPTY);
     }
-    health->commit_outage = no_commits;
+    health->commit_outage =
+        patroni_state_lasts(cluster, PATRONI_STATE_NO_COMMITS, blocked, PATRONI_OUTAGE_MS);
     health->standby = standby;
     for (size_t i = 0; history != NULL && i < PATRONI_CRITICAL_PROBLEMS; i++) {
         health->began_ms[i] = condition_since_ms(cluster, has[i], &history->began_ms[i]);
@@ -96,10 +83,8 @@ void patroni_rate(struct patroni_cluster *cluster)
         }
         if (problem == PATRONI_FORMER_PRIMARY || problem == PATRONI_DUPLICATE_MEMBER) {
             severity = PATRONI_CRITICAL;
-        } else if (patroni_state_of(problem) == PATRONI_STATE_NO_NAME) {
-            severity = critical_if(no_name);
-        } else if (patroni_state_of(problem) == PATRONI_STATE_NO_COMMITS) {
-            severity = critical_if(no_commits);
+        } else if (patroni_state_of(problem) == PATRONI_STATE_OUTAGE) {
+            severity = outage ? PATRONI_CRITICAL : PATRONI_WARNING;
         } else if (problem == PATRONI_HIDDEN || problem == PATRONI_UNCLEAR) {
             severity = PATRONI_INFO;
         }

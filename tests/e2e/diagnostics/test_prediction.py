@@ -156,6 +156,13 @@ def test_the_state_of_the_leader(server, name, config, report, expected, problem
     assert (predicted(primary), problems(primary)) == (expected, problem)
 
 
+def test_a_holder_that_runs_as_a_replica_cannot_commit(server):
+    primary, _ = healthy(server, "recovering")
+    write_check(primary, '{"state": "unknown", "role": "promoted"}')
+    primary.report("replica", **LEADER)
+    assert problems(primary) == "promoting"
+
+
 def test_waiting_commits_cannot_be_dismissed(server):
     old, new = healthy(server, "strict", **STRICT)
     old.expire()

@@ -540,6 +540,27 @@ static void an_outage_of_commits_is_critical_after_15_s_whatever_its_reasons(voi
     site_close(&site);
 }
 
+static void an_outage_that_alternates_between_the_name_and_commits_is_one(void **state)
+{
+    struct site site;
+    const struct actor actor = open_healthy(&site);
+
+    (void)state;
+    for (int round = 0; round < 3; round++) {
+        advertise(&site, &actor, "primary", "critical", false);
+        report(&site, &actor, "primary");
+        elapse(&site, 4);
+        report(&site, &actor, "promoted");
+        advertise(&site, &actor, "primary", "passing", false);
+        elapse(&site, 4);
+        expect_verdict(&site, round == 0 ? "warning, no: pg0 cannot commit."
+                                         : "critical, no: pg0 cannot commit.");
+    }
+    report(&site, &actor, "primary");
+    expect_verdict(&site, "ok, yes");
+    site_close(&site);
+}
+
 static void a_standby_cluster_is_critical_only_without_its_name(void **state)
 {
     struct site site;
@@ -856,6 +877,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(pages_are_in_the_order_of_keys_or_of_statuses),
         cmocka_unit_test(another_programs_keys_show_no_cluster),
         cmocka_unit_test(an_outage_of_commits_is_critical_after_15_s_whatever_its_reasons),
+        cmocka_unit_test(an_outage_that_alternates_between_the_name_and_commits_is_one),
         cmocka_unit_test(a_standby_cluster_is_critical_only_without_its_name),
         cmocka_unit_test(failsafe_mode_leaves_open_whether_the_primary_runs),
         cmocka_unit_test(old_data_gives_no_verdict),

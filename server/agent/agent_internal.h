@@ -182,6 +182,9 @@ struct agent_service {
     /* The member has recently taken the lock, and is assumed to be read-only until this time unless
      * Patroni reports otherwise. */
     uint64_t promoting_until_ms;
+    /* What the member's responses have shown while it held the lock. A new registration keeps it.
+     */
+    enum patroni_readiness readiness;
 
     /* agent_promotion.c */
     struct agent_promotion *promotion; /* NULL unless the agent is watching a promotion */
@@ -604,7 +607,8 @@ bool agent_primary_keeps_check(const struct agent *agent, const struct catalog_c
  * because it would name a PostgreSQL server as the primary that may still be read-only. */
 bool agent_primary_is_early(const struct agent_check *check, struct slice output);
 /* Returns whether such a run must fail the check instead. Patroni's endpoints for the leader pass
- * because of the lock alone, and the response shows that PostgreSQL is not ready for that role. */
+ * because of the lock alone, and the responses show that PostgreSQL is not ready for that role. The
+ * service remembers this response, so call the function once for each run that passes. */
 bool agent_primary_is_unready(const struct agent_check *check, struct slice output);
 
 /* --- agent_sender.c --- */

@@ -41,7 +41,7 @@ static void fuzz_timing(struct slice input)
     assert(!patroni_demotion_is_due(&timing, timing.loop_wait_ms, UINT32_MAX));
     (void)patroni_demotion_is_due(&timing, patroni_isolation_ms(input, date), 0);
     (void)patroni_isolation_ms(SLICE_LITERAL("{\"dcs_last_seen\":1}"), input);
-    (void)patroni_api_readiness(input);
+    (void)patroni_api_readiness(input, patroni_api_readiness(input, PATRONI_READY));
     (void)patroni_api_url_asks_leader(input);
 }
 

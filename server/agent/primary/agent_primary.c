@@ -256,7 +256,7 @@ bool agent_primary_is_early(const struct agent_check *check, struct slice output
 
 bool agent_primary_is_unready(const struct agent_check *check, struct slice output)
 {
-    const struct agent_service *service = agent_service_find(check->agent, check->spec.service_id);
+    struct agent_service *service = agent_service_find(check->agent, check->spec.service_id);
 
     /* The tie is not required, because an agent that has just started does not know it yet. */
     if (service == NULL || !check->agent->config->primary_follows_lock ||
@@ -264,12 +264,13 @@ bool agent_primary_is_unready(const struct agent_check *check, struct slice outp
         !patroni_api_url_asks_leader(check->spec.http)) {
         return false;
     }
-    const enum patroni_readiness readiness = patroni_api_readiness(probe_output_body(output));
-
+    service->readiness = patroni_api_readiness(probe_output_body(output), service->readiness);
     /* An orderly restart keeps the role, and the name too. A status that this agent has merely
      * taken from the catalog may be from before a power cut. */
-    return readiness == PATRONI_UNPROMOTED ||
-           (readiness == PATRONI_STARTING && check->successes == 0);
+    if (service->readiness == PATRONI_STARTING && check->successes == 0) {
+        service->readiness = PATRONI_UNREADY;
+    }
+    return service->readiness == PATRONI_UNREADY;
 }
 
 /* Runs the service's checks of Patroni's leader now, even if they pass. */

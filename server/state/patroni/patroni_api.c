@@ -55,19 +55,41 @@ bool patroni_api_url_asks_leader(struct slice url)
            patroni_json_is(url, "primary master read-write leader standby-leader standby_leader");
 }
 
-enum patroni_readiness patroni_api_readiness(struct slice body)
+enum patroni_readiness patroni_api_readiness(struct slice body, enum patroni_readiness before)
 {
-    const struct slice state = patroni_json_get(body, "state");
+    const struct patroni_report report = patroni_report_parse(body);
 
-    if (patroni_api_is_promoted(body)) {
+    if (report.write_position > 0) {
         return PATRONI_READY;
     }
-    if (role_of(patroni_json_get(body, "role")) == PATRONI_ROLE_REPLICA ||
-        patroni_json_is(state, "crashed")) {
-        return PATRONI_UNPROMOTED;
+    /* Patroni replaces the role "promoted" once it has seen the end of the recovery. */
+    if (report.role == PATRONI_ROLE_REPLICA || report.role == PATRONI_ROLE_DEMOTED ||
+        report.role == PATRONI_ROLE_PROMOTED) {
+        return PATRONI_UNREADY;
     }
-    return patroni_json_is(state, "starting restarting stopping stopped") ? PATRONI_STARTING
-                                                                          : PATRONI_READY;
+    switch (report.state) {
+    case PATRONI_PG_CRASHED:
+        return PATRONI_UNREADY;
+    case PATRONI_PG_FAILED: /* A standby leader that has failed to stop still answers the query. */
+        return report.started_at.size > 0 ? PATRONI_READY : PATRONI_UNREADY;
+    case PATRONI_PG_UNRESPONSIVE:
+        return before == PATRONI_UNREADY ? PATRONI_UNREADY : PATRONI_UNQUERIED;
+    case PATRONI_PG_STARTING:
+    case PATRONI_PG_RESTARTING:
+    case PATRONI_PG_STOPPING:
+    case PATRONI_PG_STOPPED:
+        /* The state "crashed" is often too short for a check. A start that follows a failed query
+         * shows the crash too. */
+        return before == PATRONI_UNREADY || before == PATRONI_UNQUERIED ? PATRONI_UNREADY
+                                                                        : PATRONI_STARTING;
+    case PATRONI_PG_RUNNING:
+    case PATRONI_PG_BOOTSTRAPPING:
+    case PATRONI_PG_CLONING:
+    case PATRONI_PG_UNKNOWN: /* The body may be cut off, or not be Patroni's, so the status decides.
+                              */
+        break;
+    }
+    return PATRONI_READY;
 }
 
 struct patroni_identity patroni_api_identity(struct slice text)

@@ -21,12 +21,14 @@ bool patroni_api_url_asks_leader(struct slice url);
 
 /* How far the holder of the lock is from serving as a primary or a standby leader. */
 enum patroni_readiness {
-    PATRONI_READY, /* Nothing shows the contrary. Patroni may be unable to query a busy server. */
-    PATRONI_STARTING,   /* PostgreSQL is not up, and may start in either role. */
-    PATRONI_UNPROMOTED, /* It is a replica, or will start as one after a crash. */
+    PATRONI_READY,     /* Nothing shows the contrary. */
+    PATRONI_UNQUERIED, /* Patroni cannot query PostgreSQL, which may merely be busy. */
+    PATRONI_STARTING,  /* PostgreSQL is not up, and may be restarting in the same role. */
+    PATRONI_UNREADY,   /* It has crashed or been a replica, and has not run as the leader since. */
 };
-/* Returns what the body of the holder's response shows. */
-enum patroni_readiness patroni_api_readiness(struct slice body);
+/* Returns what the body of the holder's response shows. `before` is the result for its previous
+ * response, or PATRONI_READY if there is none. */
+enum patroni_readiness patroni_api_readiness(struct slice body, enum patroni_readiness before);
 
 /* Returns true if every commit waits for all of `standbys`, the list in a cluster's "sync" key.
  * PostgreSQL must report each of them as "sync", and no replica that could take its place. Patroni

@@ -210,8 +210,10 @@ def test_a_holder_passes_only_in_its_role(cluster):
         ({"state": "running", "role": "replica"}, False),
         (PRIMARY, True),
         ({"state": "restarting", "role": "primary"}, True),
-        ({"state": "crashed", "role": "primary"}, False),
         ({"state": "unknown", "role": "primary"}, True),  # PostgreSQL has no free connection.
+        ({"state": "crashed", "role": "primary"}, False),
+        ({"state": "unknown", "role": "primary"}, False),
+        (PRIMARY, True),
     ]
     with contextlib.ExitStack() as stack:
         holders = [

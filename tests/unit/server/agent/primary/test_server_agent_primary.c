@@ -250,6 +250,47 @@ static void a_running_member_stays_registered(void **state)
     assert_false(survives(check));
 }
 
+static void a_holder_is_unready_from_a_crash_until_it_runs_as_the_leader(void **state)
+{
+    static const char *const bodies[] = {
+        ['P'] = "{\"state\":\"running\",\"role\":\"primary\",\"xlog\":{\"location\":1}}",
+        ['L'] = "{\"state\":\"running\",\"role\":\"standby_leader\"}",
+        ['r'] = "{\"state\":\"running\",\"role\":\"replica\"}",
+        ['u'] = "{\"state\":\"unknown\",\"role\":\"primary\"}",
+        ['p'] = "{\"state\":\"unknown\",\"role\":\"promoted\"}",
+        ['s'] = "{\"state\":\"starting\",\"role\":\"primary\"}",
+        ['c'] = "{\"state\":\"crashed\",\"role\":\"primary\"}",
+        ['f'] = "{\"state\":\"restart failed\",\"role\":\"primary\"}",
+        ['-'] = ""}; /* A check keeps only the end of a long response. */
+    static const struct {
+        const char *what, *responses, *expected; /* 'x' means unready. */
+    } rows[] = {
+        {"a busy primary", "uuPuu", "....."},
+        {"an orderly restart", "PssuP", "....."},
+        {"a loop through promotions", "PucrppsrpP", "..xxxxxxx."},
+        {"the agent starts during that loop", "ppP", "xx."},
+        {"a loop of a primary", "PcsuusuPu", ".xxxxxx.."},
+        {"the check misses the crash", "PusuusP", "..xxxx."},
+        {"a restart fails", "PsfuP", "..xx."},
+        {"a standby leader", "LcuLu", ".xx.."},
+        {"a long response", "c-u", "x.."},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
+        enum patroni_readiness readiness = PATRONI_READY;
+
+        for (size_t at = 0; rows[i].responses[at] != '\0'; at++) {
+            const char *body = bodies[(unsigned char)rows[i].responses[at]];
+
+            readiness = patroni_api_readiness(slice_from_text(body), readiness);
+            if ((readiness == PATRONI_UNREADY) != (rows[i].expected[at] == 'x')) {
+                fail_msg("%s, response %zu: %d", rows[i].what, at, readiness);
+            }
+        }
+    }
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(int argc, char **argv)
@@ -263,6 +304,7 @@ int main(int argc, char **argv)
         TEST(a_declared_service_is_checked_once_its_member_leads),
         TEST(a_declared_service_waits_for_the_promotion_for_a_limited_time),
         TEST(a_running_member_stays_registered),
+        cmocka_unit_test(a_holder_is_unready_from_a_crash_until_it_runs_as_the_leader),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -183,7 +183,12 @@ bool consensus_agent_is_silent(const struct consensus *consensus, struct slice n
     const struct consensus_agent *agent =
         agents_find(&consensus->agents, hash_slice(HASH_INITIAL, node));
 
-    return consensus->agents.all_silent || (agent != NULL && agent->silent);
+    return agent != NULL && agent->silent;
+}
+
+bool consensus_agents_cannot_report(const struct consensus *consensus)
+{
+    return consensus->agents.state_frozen;
 }
 
 bool consensus_agent_is_unheard(const struct consensus *consensus, struct slice node)
@@ -379,9 +384,9 @@ void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms)
         agents->reported_ms = now_ms;
         agents_report_silent(consensus);
     }
-    if (agents->all_silent != consensus->disk.state_frozen || agents->wake_failed ||
+    if (agents->state_frozen != consensus->disk.state_frozen || agents->wake_failed ||
         agents->changed.failed) {
-        agents->all_silent = consensus->disk.state_frozen;
+        agents->state_frozen = consensus->disk.state_frozen;
         agents->wake_failed = !agents_wake_services(consensus, true);
     } else if (agents->changed.size > 0) {
         qsort(agents->changed.data, agents->changed.size / sizeof(uint64_t), sizeof(uint64_t),

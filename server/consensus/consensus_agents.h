@@ -12,7 +12,7 @@ struct consensus_agents {
     TAILQ_HEAD(, consensus_agent) by_age; /* The agent that has been silent for longest is first. */
     /* The hashes (uint64_t) of the nodes whose silence has begun or ended since the last sweep. */
     struct buffer changed;
-    bool all_silent;      /* consensus_disk.state_frozen at the last sweep */
+    bool state_frozen;    /* consensus_disk.state_frozen at the last sweep */
     bool wake_failed;     /* The last sweep could not announce its changes. */
     uint64_t reported_ms; /* when the silent agents were last reported to the other servers */
     /* The hashes (u64) of the nodes that sent heartbeats before this server's start. The list is

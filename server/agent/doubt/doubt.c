@@ -18,6 +18,9 @@
 enum {
     /* A shorter loss of contact, as in a change of server, causes no doubt. */
     DOUBT_GRACE_MS = 1000,
+    /* A doubt outlasts the loss of contact by this long. By then, the holder's agent has reported
+     * to the servers, or they count it as silent. */
+    DOUBT_RETURN_MS = 6000,
     /* How often the services are read from the store: normally, and while they are in doubt. */
     DOUBT_READ_MS = 900,
     DOUBT_REVISE_MS = 250,
@@ -63,10 +66,11 @@ struct doubt {
     LIST_HEAD(, service) services;
     size_t service_count;
     struct doubt_poller poller;
-    bool follows_saved; /* The services in the saved mirror have been added. */
-    bool on_loopback;   /* The site runs on loopback addresses. */
-    uint64_t lost_ms;   /* since when the agent has been out of contact, or 0 */
-    bool in_contact;    /* It is in contact, or has only just lost it. */
+    bool follows_saved;          /* The services in the saved mirror have been added. */
+    bool on_loopback;            /* The site runs on loopback addresses. */
+    uint64_t lost_ms;            /* since when the agent has been out of contact, or 0 */
+    bool in_contact;             /* It is in contact, or has only just lost it. */
+    uint64_t returning_until_ms; /* DOUBT_RETURN_MS after `in_contact` was last false, or 0 */
     bool in_doubt;
     bool asks_all; /* The next requests go to all members. */
     uint64_t doctor_until_ms;
@@ -430,6 +434,7 @@ static void cluster_revise(struct doubt *doubt, struct service *service,
         .in_contact = doubt->in_contact,
         .long_out_of_contact =
             !doubt->in_contact && duration_since_ms(doubt->lost_ms, now_ms) >= DOUBT_SILENCE_MS,
+        .returning = now_ms < doubt->returning_until_ms,
         .instances = inputs,
         .count = count};
 
@@ -594,6 +599,9 @@ static void doubt_on_timer(uv_timer_t *timer)
     }
     doubt->in_contact =
         doubt->lost_ms == 0 || duration_since_ms(doubt->lost_ms, now_ms) < DOUBT_GRACE_MS;
+    if (!doubt->in_contact) {
+        doubt->returning_until_ms = now_ms + DOUBT_RETURN_MS;
+    }
     doubt->in_doubt = false;
     for (struct service *service = LIST_FIRST(&doubt->services), *next; service != NULL;
          service = next) {

@@ -40,7 +40,7 @@ static bool cluster_has(const struct doubt_cluster *cluster, enum tie_fact fact)
 
 bool doubt_exists(const struct doubt_cluster *cluster)
 {
-    return !cluster->in_contact || !cluster_has(cluster, TIE_LOCKED) ||
+    return !cluster->in_contact || cluster->returning || !cluster_has(cluster, TIE_LOCKED) ||
            cluster_has(cluster, TIE_UNHEARD);
 }
 
@@ -243,7 +243,11 @@ static bool instance_is_overdue(const struct doubt_cluster *cluster,
     if (cluster->in_contact && (instance->facts & withdrawn) == withdrawn) {
         return true;
     }
-    return instance->demotion_is_due && instance->report.role == PATRONI_ROLE_PRIMARY;
+    /* Slow disks of the servers cause a doubt and a late cycle too, but no demotion. */
+    const bool may_lack_servers = !cluster->in_contact || (instance->facts & TIE_SILENT) != 0;
+
+    return may_lack_servers && instance->demotion_is_due &&
+           instance->report.role == PATRONI_ROLE_PRIMARY;
 }
 
 void doubt_decide(const struct doubt_cluster *cluster, enum patroni_role role,

@@ -54,6 +54,9 @@ struct doubt_instance {
 struct doubt_cluster {
     bool in_contact;
     bool long_out_of_contact; /* That has lasted for DOUBT_SILENCE_MS. */
+    /* The contact has only just returned. After an outage, the servers may not know yet that the
+     * holder has demoted itself. */
+    bool returning;
     struct doubt_instance *instances;
     size_t count;
     /* doubt_remember sets the rest. */

@@ -23,7 +23,7 @@ static unsigned check_facts(const struct catalog_check *check, const struct prim
         return 0;
     }
     if (slice_equal_nocase(check->id, SLICE_LITERAL(CATALOG_SERF_CHECK_ID))) {
-        return hidden | TIE_UNHEARD;
+        return hidden | TIE_UNHEARD | TIE_SILENT;
     }
     if (primary_check_is_of_api(check, tie, api, FEATURE_LEVEL_MAX)) {
         return hidden | TIE_API_FAILING;
@@ -111,12 +111,12 @@ bool tie_facts_find(struct store_txn *txn, struct catalog_health *health,
             out->tls_server_name = check_schedule_server_name(check->definition);
         }
     }
-    if (silence->is_silent != NULL && silence->is_silent(silence->context, node->name)) {
-        out->flags |= TIE_UNHEARD;
+    if (silence->facts_of != NULL) {
+        out->flags |= silence->facts_of(silence->context, node->name);
     }
     /* Behind a load balancer, the holder can leave an outdated copy on a server that has failed. */
     if ((tie.flags & (PRIMARY_HOLDER | PRIMARY_OUTDATED)) != PRIMARY_HOLDER) {
-        out->flags &= ~(unsigned)TIE_UNHEARD;
+        out->flags &= ~(unsigned)(TIE_UNHEARD | TIE_SILENT);
     }
     if (tie_has_other_holder(txn, &tie)) {
         out->flags |= TIE_OTHER_HOLDER;

@@ -16,7 +16,8 @@ enum tie_fact {
     TIE_LIVE = 2,     /* A session holds the member key. */
     TIE_LOCKED = 4,   /* The leader lock has a holder. */
     TIE_HOLDER = 8,   /* The instance belongs to that holder. */
-    /* The instance belongs to the holder, and the servers do not hear from its agent. */
+    /* The instance belongs to the holder, and the servers would not learn of its demotion. They do
+     * not hear from its agent, or cannot store changes. */
     TIE_UNHEARD = 16,
     TIE_REPLICA = 32, /* Patroni has registered the instance as a replica. */
     /* Lookups of the primary leave the instance out, whatever its tags are. */
@@ -33,6 +34,8 @@ enum tie_fact {
      * instance while the holder has none, for example because its agent has left. */
     TIE_OTHER_HOLDER = 8192,
     TIE_OVERDUE = 16384, /* See PRIMARY_OVERDUE. */
+    /* TIE_UNHEARD applies because the holder's agent has failed or stopped its heartbeats. */
+    TIE_SILENT = 32768,
 };
 
 struct tie_facts {
@@ -51,9 +54,10 @@ struct tie_facts {
     struct patroni_timing timing; /* Only the holder has it, and only if `demotes` is set. */
 };
 
-/* Implements consensus_agent_is_silent. If the callback is NULL, no agent is silent. */
+/* Tells which of TIE_UNHEARD and TIE_SILENT apply to a holder on `node`, apart from its checks. If
+ * the callback is NULL, neither does. */
 struct tie_silence {
-    bool (*is_silent)(void *context, struct slice node);
+    unsigned (*facts_of)(void *context, struct slice node);
     void *context;
 };
 

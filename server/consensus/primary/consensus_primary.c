@@ -5,11 +5,10 @@
  * stays in DNS, which it does while it still renews its session, and it withdraws a holder that is
  * about to demote itself. Every server logs the outcomes and exports them as metrics.
  *
- * It withdraws by the session's timer, and keeps omitting the holder after the lock has expired.
- * A new leader waits for the full time again. Until it has seen a renewal since the last change
- * of the key "config", it also needs the end of the agent's heartbeats. With that sign, it acts
- * earlier after a late renewal. The omission ends with a new lock, or half a second after a
- * renewal, once the member key reports a running leader. */
+ * It withdraws by the session's timer, but only if the heartbeats of the session's agent have
+ * stopped too. It keeps omitting the holder after the lock has expired. A new leader waits for the
+ * full time again. The omission ends with a new lock, or half a second after a renewal, once the
+ * member key reports a running leader. */
 
 #include "server/consensus/primary/consensus_primary.h"
 
@@ -252,14 +251,10 @@ static bool primary_is_overdue(struct consensus *consensus, struct store_txn *tx
     /* A late renewal can set an earlier time than this one, but not as early as loop_wait. */
     *next_ms = min_u64(*next_ms, now_ms + (left_ms > 0 ? min_u64(left_ms, timing.loop_wait_ms)
                                                        : PRIMARY_OVERDUE_MS));
-    /* A healthy holder sleeps for its former loop_wait after a change of the settings, and a busy
-     * one is late in every cycle. Those need a second sign, like a session that this leader has
-     * never seen renewed. */
-    const bool evident = renewal != NULL && quiet_ms >= timing.withdrawal_ms &&
-                         renewal->index + restore_index_offset(txn) >= timing.config_index;
-
-    /* The holder may have missed the end of a pause. */
-    return left_ms == 0 && (evident || consensus_agent_is_silent(consensus, session.node)) &&
+    /* A late renewal alone shows no loss of the servers. Patroni is late while it retries a write,
+     * or sleeps for a former loop_wait, and demotes nothing if it has died. The member key is read
+     * because the holder may have missed the end of a pause. */
+    return left_ms == 0 && consensus_agent_is_silent(consensus, session.node) &&
            !patroni_is_paused(primary_member_value(txn, tie));
 }
 
@@ -287,7 +282,7 @@ static void primary_find_overdue(struct consensus *consensus, struct store_txn *
         }
         log_write(overdue ? LOG_WARN : LOG_INFO, PRIMARY_LOG, "%s: node=%.*s key=\"%.*s\"",
                   overdue ? "omitting the lock's holder from the primary's name, because it has "
-                            "stopped renewing its session and will demote itself; check its agent"
+                            "lost the servers and will demote itself; check its agent"
                           : "no longer omitting the lock's holder, which renews its session again",
                   (int)tie.node.size, tie.node.data, (int)tie.leader_key.size, tie.leader_key.data);
         buffer_clear(&consensus->command);

@@ -11,7 +11,7 @@
  *                    default, 1 s multiplied by     leader tries to hand over if it is unfit, or
  *                    raft_multiplier).              if too many entries wait in memory.
  *
- *   state_frozen     The store has not been         All agents count as silent.
+ *   state_frozen     The store has not been         The agents ask Patroni who the primary is.
  *                    current, or no waiting entry
  *                    has been committed, for
  *                    CONSENSUS_OUTAGE_MS (3 s).

@@ -48,14 +48,17 @@ static void dns_confirm(void *context)
     consensus_read(dns->consensus, &dns->read, CONSENSUS_DEFAULT, dns_on_read, dns);
 }
 
-static bool dns_is_silent(void *consensus, struct slice node)
+static unsigned dns_silence_facts(void *consensus, struct slice node)
 {
-    return consensus_agent_is_silent(consensus, node);
+    if (consensus_agent_is_silent(consensus, node)) {
+        return TIE_UNHEARD | TIE_SILENT;
+    }
+    return consensus_agents_cannot_report(consensus) ? TIE_UNHEARD : 0;
 }
 
 struct tie_silence server_dns_silence(struct consensus *consensus)
 {
-    return (struct tie_silence){.is_silent = dns_is_silent, .context = consensus};
+    return (struct tie_silence){.facts_of = dns_silence_facts, .context = consensus};
 }
 
 static struct doubt_source dns_describe(void *context)

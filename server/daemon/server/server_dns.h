@@ -32,7 +32,7 @@ struct server_dns {
 int server_dns_start(struct daemon *daemon, struct consensus *consensus,
                      struct watch_table *watches, struct upstream *upstream, struct server_dns *out,
                      struct errmsg *err);
-/* Returns the source of the fact TIE_UNHEARD. It borrows `consensus`. */
+/* Returns the source of the facts TIE_UNHEARD and TIE_SILENT. It borrows `consensus`. */
 struct tie_silence server_dns_silence(struct consensus *consensus);
 /* Cancels any pending read and stops DNS. Does nothing if DNS was not started. */
 void server_dns_stop(struct server_dns *dns);

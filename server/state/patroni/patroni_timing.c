@@ -73,12 +73,9 @@ struct patroni_timing patroni_timing_find(struct store_txn *txn, struct slice le
     const bool found = patroni_leader_key(leader_key, &prefix) &&
                        patroni_find(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
                        config.value.size <= CONFIG_BYTES_MAX;
-    struct patroni_timing timing =
-        found ? patroni_timing_of(config.value, holder_version(txn, prefix))
-              : patroni_timing_of(SLICE_EMPTY, 0);
 
-    timing.config_index = found ? config.modify_index : 0;
-    return timing;
+    return found ? patroni_timing_of(config.value, holder_version(txn, prefix))
+                 : patroni_timing_of(SLICE_EMPTY, 0);
 }
 
 uint64_t patroni_withdrawal_ms(const struct patroni_timing *timing, uint64_t gap_ms)

@@ -18,8 +18,6 @@ struct patroni_timing {
     uint32_t request_ms; /* Patroni gives up on a request after this time, except on a watch. */
     /* The primary's name must be withdrawn this long after its last contact with the servers. */
     uint32_t withdrawal_ms;
-    uint64_t
-        config_index; /* The ModifyIndex of the "config" key. Only patroni_timing_find sets it. */
 };
 
 /* Returns the timing that follows from `text`, the JSON in a cluster's "config" key, for a primary

@@ -86,40 +86,20 @@ class Holder:
         wait_for("the name", lambda: self.renew() and self.is_named(), 60)
 
 
-def keep_name(holder, seconds, withdrawal):
-    """Renews, and checks that the name stays for `seconds`. A slow test may see `withdrawal`."""
-    began = time.monotonic()
-    holder.renew()
-
-    def has_passed():
-        assert holder.is_named() or time.monotonic() - began > withdrawal
-        return time.monotonic() - began > seconds
-
-    wait_for("the time to pass", has_passed, 60)
-
-
-def test_a_holder_keeps_its_name_until_it_has_read_a_shorter_loop_wait(site):
-    """patronictl edit-config does not wake the leader, which sleeps for its former loop_wait."""
-    holder = Holder(site, "shorter")
-    holder.configure(loop_wait=60)
-    holder.renew()
+def test_a_late_holder_loses_its_name_only_if_its_agent_is_silent(site):
+    holder = Holder(site, "late")
     holder.configure(loop_wait=1, retry_timeout=2)
+    holder.renew()
     until = time.monotonic() + 4
     while time.monotonic() < until:
-        assert holder.is_named()
+        assert holder.is_named(), "a late renewal has taken the name"
         time.sleep(0.1)
-    holder.renew()
-    wait_for("the withdrawal by the new settings", lambda: not holder.is_named())
-    wait_for("the name", lambda: holder.renew() and holder.is_named())
-
-
-def test_a_holder_that_is_late_in_every_cycle_keeps_its_name(site):
-    holder = Holder(site, "late")
-    holder.configure(loop_wait=2, retry_timeout=8)
-    keep_name(holder, 4, withdrawal=7.4)
-    if holder.is_named():
-        keep_name(holder, 6, withdrawal=7.4)
-    wait_for("the withdrawal", lambda: not holder.is_named())
+    path = "/v1/catalog/service/late?tag=master"  # A failed node does not affect this listing.
+    assert holder.server.get_json(path)
+    holder.agent.kill()
+    wait_for("the withdrawal", lambda: not holder.server.get_json(path))
+    holder.agent.start()
+    wait_for("the name", lambda: holder.renew() and holder.is_named(), 60)
 
 
 def test_a_check_without_a_response_is_excused_by_a_renewal_or_a_pause(site):

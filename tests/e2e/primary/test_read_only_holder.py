@@ -96,7 +96,11 @@ def test_a_primary_that_has_demoted_itself_is_not_named(fault):
         with concurrent.futures.ThreadPoolExecutor() as pool:
             list(pool.map(lose_servers, members, ways))
             if fault == "servers":
+                # The application's agent reaches the server before it has learned of the demotions.
+                for member in members:
+                    cut_off(member)
                 server.start()
+                reconnect(members[0], ways[0], for_seconds(10, lambda: True))
             for member in members:
                 member.agent.host.filter()
                 if fault == "agent":

@@ -479,7 +479,54 @@ static void a_silent_leader_is_named_until_another_member_claims_the_lock(void *
     assert_int_equal(decisions[B], DOUBT_NAMED);
 }
 
+static void a_demoted_holder_stays_omitted_when_the_contact_returns(void **state)
+{
+    struct doubt_instance holder = {.facts = TIE_LIVE | TIE_LOCKED | TIE_HOLDER,
+                                    .responded = true,
+                                    .report = {.role = PATRONI_ROLE_REPLICA, .running = true}};
+    struct doubt_cluster cluster = {
+        .in_contact = true, .returning = true, .instances = &holder, .count = 1};
+    enum doubt_decision decision;
+
+    (void)state;
+    doubt_remember(&cluster);
+    doubt_decide(&cluster, PATRONI_ROLE_PRIMARY, &decision);
+    assert_int_equal(decision, DOUBT_OMITTED);
+}
+
 /* --- the time of a demotion --- */
+
+static void a_late_holder_is_omitted_only_if_it_may_lack_the_servers(void **state)
+{
+    static const struct {
+        const char *what;
+        bool in_contact;
+        unsigned facts;
+        enum doubt_decision expected;
+    } rows[] = {
+        {"the servers' disks are slow", true, TIE_UNHEARD, DOUBT_NAMED},
+        {"its agent is silent", true, TIE_UNHEARD | TIE_SILENT, DOUBT_OMITTED},
+        {"the asking agent has no servers", false, 0, DOUBT_OMITTED},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
+        struct doubt_instance holder = {
+            .facts = TIE_LIVE | TIE_LOCKED | TIE_HOLDER | rows[i].facts,
+            .responded = true,
+            .report = {.role = PATRONI_ROLE_PRIMARY, .has_lock = true, .running = true},
+            .demotion_is_due = true};
+        struct doubt_cluster cluster = {
+            .in_contact = rows[i].in_contact, .instances = &holder, .count = 1};
+        enum doubt_decision decision;
+
+        doubt_remember(&cluster);
+        doubt_decide(&cluster, PATRONI_ROLE_PRIMARY, &decision);
+        if (decision != rows[i].expected) {
+            fail_msg("%s: %d", rows[i].what, decision);
+        }
+    }
+}
 
 static void a_withdrawal_precedes_the_earliest_demotion(void **state)
 {
@@ -568,6 +615,8 @@ static void only_a_missed_cycle_announces_a_demotion(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(a_demoted_holder_stays_omitted_when_the_contact_returns),
+        cmocka_unit_test(a_late_holder_is_omitted_only_if_it_may_lack_the_servers),
         cmocka_unit_test(a_withdrawal_precedes_the_earliest_demotion),
         cmocka_unit_test(a_request_gets_a_third_of_the_retry_timeout_that_fits),
         cmocka_unit_test(only_a_missed_cycle_announces_a_demotion),

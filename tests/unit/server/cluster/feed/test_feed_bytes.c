@@ -131,6 +131,8 @@ static void each_fact_keeps_its_bit(void **state)
     EXPECT_NUMBER(TIE_API_ON_NODE, 2048);
     EXPECT_NUMBER(TIE_API_ELSEWHERE, 4096);
     EXPECT_NUMBER(TIE_OTHER_HOLDER, 8192);
+    EXPECT_NUMBER(TIE_OVERDUE, 16384);
+    EXPECT_NUMBER(TIE_SILENT, 32768);
 }
 
 /* The logs of the releases pin the other fields of nodes, services and checks. */

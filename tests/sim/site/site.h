@@ -133,6 +133,8 @@ struct site {
     /* State that changes during the run. */
     bool failsafe;           /* A primary that cannot use the servers keeps running. */
     bool timed;              /* Patroni's responses say when it has last reached the servers. */
+    bool retries_write;      /* The primary has a write to do in each cycle, which it repeats. */
+    bool unqueried;          /* The REST API of the lock's holder cannot query PostgreSQL. */
     uint64_t recovers_until; /* The lock's holder runs a standby until then, as after a crash. */
     uint64_t paused_until;   /* The Patroni cluster is in maintenance mode until then. */
     /* When the last snapshot restore ended, or NEVER while one is in progress. */

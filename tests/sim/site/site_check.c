@@ -15,6 +15,8 @@
  * - asked: With "doubt", only agents in doubt ask Patroni, and names follow within 4 s. A holder
  *   is not named while it is a standby, and a primary does not lose its name early. With
  *   "crowd", 100 further agents ask no replica in a failover or an outage of the servers.
+ * - needless: With "overdue", a healthy primary keeps its name although the servers' disks are
+ *   slow, its cycles are late, Patroni rejects its settings, or cannot query PostgreSQL.
  * - readers: With "readers", the replicas' name follows replication and is never empty. An idle
  *   primary, a switchover, an election, a restart of the servers and a false position change no
  *   level.

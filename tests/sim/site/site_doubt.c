@@ -318,7 +318,7 @@ static void lose_servers(const char *setting)
 }
 
 /* Restarts the holder of the lock, with or without its host. Once it has lost its name, it must not
- * get that back before its promotion. */
+ * get that back before its promotion, even if Patroni cannot query it, as in a crash loop. */
 static void restart_holder(void)
 {
     struct node *primary = await_primary();
@@ -333,8 +333,10 @@ static void restart_holder(void)
     node_start(primary);
     /* Its check has an interval of 5 s. */
     for (thread_sleep(NOTICE_TIME); now < site.recovers_until; thread_sleep(100 * MS)) {
+        site.unqueried ^= one_in(30);
         expect_no_standby(primary, true);
     }
+    site.unqueried = false;
     (void)await_primary();
     site.recovers_until = 0;
 }

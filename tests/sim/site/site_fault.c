@@ -656,6 +656,7 @@ static struct fault server_faults[] = {
     {"names", fault_names, KIND_ALONE},     {"empty", fault_empty, KIND_ALONE},
     {"entries", fault_entries, KIND_ALONE}, {"absence", fault_absence, KIND_ALONE},
     {"late", fault_late, KIND_ALONE},       {"removal", fault_removal, KIND_ALONE},
+    {"overdue", fault_overdue, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last seven run only if they are selected. */

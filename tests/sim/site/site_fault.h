@@ -67,6 +67,12 @@ void cut_from_servers(const struct node *node, enum traffic traffic);
  * for the primary. It needs `--rule on` and `--layout dedicated`. */
 void fault_doubt(void);
 
+/* --- site_overdue.c --- */
+
+/* Delays the cycles of a healthy primary in several ways, and requires that it keeps its name. It
+ * needs the same options as fault_doubt. */
+void fault_overdue(void);
+
 /* --- site_crowd.c --- */
 
 /* Adds a hundred agents, and counts their requests to the replicas during an outage of the servers,

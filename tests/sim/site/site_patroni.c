@@ -24,9 +24,13 @@ void patroni_describe(const struct node *node, struct buffer *body)
     const struct patroni *patroni = node->patroni;
     const bool paused = now < site.paused_until && node->identity == IDENTITY_OWN;
 
-    buffer_printf(body, "{\"state\":\"running\",\"role\":\"%s\",\"timeline\":%u,\"pause\":%s,",
-                  patroni->role == ROLE_PRIMARY ? "primary" : "replica", patroni->timeline,
-                  paused ? "true" : "false");
+    if (site.unqueried && (patroni->role == ROLE_PRIMARY || now < site.recovers_until)) {
+        buffer_append_text(body, "{\"state\":\"unknown\",\"role\":\"primary\",");
+    } else {
+        buffer_printf(body, "{\"state\":\"running\",\"role\":\"%s\",\"timeline\":%u,\"pause\":%s,",
+                      patroni->role == ROLE_PRIMARY ? "primary" : "replica", patroni->timeline,
+                      paused ? "true" : "false");
+    }
     if (site.timed) {
         buffer_printf(body, "\"dcs_last_seen\":%lld,",
                       (long long)time(NULL) -
@@ -56,7 +60,7 @@ static int patroni_on_check(void *context, struct slice request, struct buffer *
         return 200;
     }
     /* The other runs cover checks whose response has no body, and keep their pinned seeds. */
-    if (site.changes) {
+    if (site.changes || site.unqueried) {
         patroni_describe(&site.nodes[process_current()->host->index], body);
     }
     if (requested == patroni->registered) {
@@ -394,6 +398,10 @@ void patroni_main(void *context)
         }
         if (reached || site.eager) {
             patroni_register(node);
+        }
+        /* Patroni repeats a write of the key "sync", whose failure demotes nobody. */
+        if (site.retries_write && patroni->role == ROLE_PRIMARY) {
+            (void)call_with_retries("PUT", "/v1/kv/service/" SCOPE "/sync", "{}", NULL);
         }
         /* A cycle that has taken longer than loop_wait is followed by the next one at once. */
         const uint64_t next = began + site.patroni.loop_wait;

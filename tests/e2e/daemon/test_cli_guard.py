@@ -167,6 +167,18 @@ def test_a_prefix_without_a_slash_spares_a_running_cluster_with_a_longer_name(se
     }
 
 
+def test_the_keys_of_a_wrong_backup_need_no_force(tmp_path):
+    """This step of docs/how-to/recovery.md follows a restore on a new site."""
+    with Site(1, PATIENT) as old, Site(1, PATIENT) as new:
+        source, server = old.servers[0], new.servers[0]
+        healthy(source, "shop")
+        source.store("service/shop/initialize", "7726616879459991661")
+        source.cli("snapshot", "save", tmp_path / "backup", check=True)
+        assert "PAUSED" in server.cli("snapshot", "restore", tmp_path / "backup").stdout
+        check_silent(server.cli("kv", "delete", "-recurse", "service/shop/"))
+        assert "PAUSED" in server.cli("snapshot", "restore", tmp_path / "backup").stdout
+
+
 # --- the primary's name ---
 
 

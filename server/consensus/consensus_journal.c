@@ -17,7 +17,7 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_queue.h"
 #include "server/state/commands/command_events.h"
-#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_keys.h"
 #include "server/state/patroni/patroni_read.h"
 
 /* --- deciding what to record --- */
@@ -97,9 +97,8 @@ static bool journal_precedes_switchover(struct consensus *consensus, struct slic
         return false;
     }
     store_read_begin(consensus->store, &txn);
-    const bool scheduled =
-        patroni_find(&txn, prefix, PATRONI_FAILOVER, SLICE_EMPTY, &request) &&
-        wall_parse(patroni_json_text(patroni_json_get(request.value, "scheduled_at")), &due_ms);
+    const bool scheduled = patroni_find(&txn, prefix, PATRONI_FAILOVER, SLICE_EMPTY, &request) &&
+                           wall_parse(patroni_failover_parse(request.value).scheduled_at, &due_ms);
 
     return store_read_end(&txn) == STORE_OK && scheduled &&
            due_ms > consensus_wall_ms(consensus, consensus_now_ms(consensus)) + CLOCK_SKEW_MS;

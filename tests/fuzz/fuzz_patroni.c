@@ -115,23 +115,24 @@ static void fuzz_lag(struct slice input, const struct patroni_facts *facts)
 /* Uses the input as every key and as the output of every check, together with a history. */
 static void fuzz_predict(struct slice input)
 {
-    const struct slice body = patroni_check_body(input);
+    const struct patroni_report body = patroni_report_parse(patroni_check_body(input));
     const struct kv_entry entry = {.value = input};
     struct patroni_history history = {0};
     const struct patroni_facts facts = {
-        .config = input,
-        .sync = input,
-        .status = input,
-        .failover = input,
+        .config = patroni_config_parse(input),
+        .sync = patroni_sync_parse(input),
+        .status = patroni_status_parse(input),
+        .failover = patroni_failover_parse(input),
         .holder = SLICE_LITERAL("a"),
         .history = &history,
         .now_ms = 100 * input.size,
         .count = 2,
         .reports = {{.name = SLICE_LITERAL("a"),
-                     .value = SLICE_LITERAL("{\"role\":\"primary\",\"state\":\"running\"}"),
+                     .key = patroni_report_parse(
+                         SLICE_LITERAL("{\"role\":\"primary\",\"state\":\"running\"}")),
                      .body = body},
                     {.name = SLICE_LITERAL("b"),
-                     .value = input,
+                     .key = patroni_report_parse(input),
                      .body = body,
                      .contact = patroni_check_contact(input)}}};
     struct prediction prediction;

@@ -23,8 +23,8 @@ def read(path):
 
 
 def read_layers():
-    """Returns the module of each directory, the patterns of each module's public headers, and the
-    modules that each module may use."""
+    """Returns the module of each directory, the patterns of each module's public headers, the
+    modules that each module may use, and the modules of each layer."""
     module_of, public, allowed, layers = {}, {}, {}, {}
     for line in re.findall(r"^ *[a-z+].*", read("server/layers.txt"), re.M):
         name, *words = line.split()
@@ -38,10 +38,10 @@ def read_layers():
             layer.append(name)
     # main.c is above all layers.
     module_of["server"], public["server"], allowed["server"] = "server", [], list(allowed)
-    return module_of, public, allowed
+    return module_of, public, allowed, layers
 
 
-MODULE_OF, PUBLIC, ALLOWED = read_layers()
+MODULE_OF, PUBLIC, ALLOWED, LAYERS = read_layers()
 
 # The header of a library, and the starts of the paths of the files that may use it.
 LIBRARIES = {
@@ -81,8 +81,11 @@ TOP_LEVEL = {
 }
 
 
-def is_public(header):
+def is_public(header, module):
     directory, name = os.path.split(header)
+    for layer, modules in LAYERS.items():
+        if "%s@%s" % (name, layer) in PUBLIC[MODULE_OF[directory]]:
+            return module in modules
     return not name.endswith("_internal.h") and any(
         fnmatch.fnmatch(name, pattern) for pattern in PUBLIC[MODULE_OF[directory]]
     )
@@ -112,7 +115,7 @@ def include_violation(path, header, quoted):
         return "the state machine must not include %s" % header
     elif path.startswith("server/diagnostics/") and header in WRITING_HEADERS:
         return "diagnostics only observe, so they must not include %s" % header
-    elif not is_public(header):
+    elif not is_public(header, module):
         return "%s is private to %s" % (header, target)
     return None
 

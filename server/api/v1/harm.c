@@ -26,8 +26,7 @@ static const char hidden_key[] = "the token may not read the cluster's leader ke
 
 static struct patroni_report report_of(struct slice value)
 {
-    value.size = value.size < PATRONI_HEAD_BYTES ? value.size : PATRONI_HEAD_BYTES;
-    return patroni_report_parse(value);
+    return patroni_report_parse(patroni_head(value));
 }
 
 static bool some_member_runs(struct store_txn *txn, struct slice prefix)

@@ -4,8 +4,8 @@
 
 #include "kv/catalog/instance_view.h"
 #include "kv/util/macros.h"
-#include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
+#include "server/state/patroni/patroni_report.h"
 #include "server/state/primary/primary_check.h"
 #include "server/state/tables/check_schedule.h"
 
@@ -100,7 +100,7 @@ bool tie_facts_find(struct store_txn *txn, struct catalog_health *health,
     *out = (struct tie_facts){
         .flags = flag_facts(&tie), .leader_key = tie.leader_key, .member = tie.member};
     if ((tie.flags & PRIMARY_HOLDER) != 0) {
-        out->timeline = patroni_json_number(patroni_json_get(member, "timeline"));
+        out->timeline = patroni_report_parse(member).timeline;
         out->timing = patroni_timing_find(txn, tie.leader_key);
     }
     catalog_health_begin(health, txn, node->name, service->id);

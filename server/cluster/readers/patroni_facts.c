@@ -3,13 +3,10 @@
 #include "server/cluster/readers/patroni_facts.h"
 
 #include "kv/catalog/catalog_subset.h"
-#include "kv/util/units.h"
-#include "server/state/patroni/patroni_json.h"
 
 enum {
     /* Parsing takes most of the time, so a value counts as one record for this many bytes. */
     PARSED_BYTES_PER_RECORD = 64,
-    DEFAULT_LOOP_WAIT_S = 10,
     CYCLE_SLACK_MS = 5000, /* One of Patroni's cycles may take this much longer than loop_wait. */
     DUPLICATE_MS = 60000,  /* Two returns of an address within this time are not a move. */
 };
@@ -78,7 +75,7 @@ void patroni_facts_add_checks(struct patroni_facts *facts, struct store_txn *txn
 
     /* A member that has moved leaves its instance behind. */
     if (report == NULL ||
-        (report->value.size > 0 && !slice_equal_nocase(report->node, tie->node))) {
+        (report->key.text.size > 0 && !slice_equal_nocase(report->node, tie->node))) {
         return;
     }
     catalog_subset_of_service(&checks, txn, tie->node, tie->service_id);
@@ -90,7 +87,7 @@ void patroni_facts_add_checks(struct patroni_facts *facts, struct store_txn *txn
         const struct slice body = patroni_check_body(check.output);
 
         if (body.size > 0 && !is_from_other_cluster(body, tie)) {
-            report->body = body;
+            report->body = patroni_report_parse(body);
             report->body_index = check.modify_index;
         }
     }
@@ -117,20 +114,15 @@ struct patroni_member_facts *patroni_facts_member(struct patroni_facts *facts, s
 
 /* --- conclusions --- */
 
-static bool is_malformed(struct slice value)
-{
-    return value.size > 0 && !patroni_json_is_object(value);
-}
-
 bool patroni_facts_are_malformed(const struct patroni_facts *facts)
 {
     for (size_t i = 0; i < facts->count; i++) {
-        if (is_malformed(facts->reports[i].value)) {
+        if (facts->reports[i].key.malformed) {
             return true;
         }
     }
-    return facts->too_large || is_malformed(facts->config) || is_malformed(facts->sync) ||
-           is_malformed(facts->status) || is_malformed(facts->failover);
+    return facts->too_large || facts->config.malformed || facts->sync.malformed ||
+           facts->status.malformed || facts->failover.malformed;
 }
 
 bool patroni_is_duplicate(const struct patroni_facts *facts, struct slice member,
@@ -142,28 +134,32 @@ bool patroni_is_duplicate(const struct patroni_facts *facts, struct slice member
            !patroni_is_over(returned_ms + DUPLICATE_MS, facts->now_ms, expires_ms);
 }
 
-uint64_t patroni_cycle_ms(const struct patroni_facts *facts)
+uint64_t patroni_facts_version(const struct patroni_facts *facts)
 {
-    int64_t loop_wait_s =
-        patroni_json_integer(patroni_json_find(facts->config, "loop_wait"), DEFAULT_LOOP_WAIT_S);
+    uint64_t version = 0;
 
-    if (loop_wait_s < 1 || loop_wait_s > INT32_MAX) {
-        loop_wait_s = DEFAULT_LOOP_WAIT_S;
+    for (size_t i = 0; i < facts->count; i++) {
+        const struct patroni_member_facts *member = &facts->reports[i];
+
+        if (member->key.version != 0 &&
+            (version == 0 || slice_equal(member->name, facts->holder))) {
+            version = member->key.version;
+        }
     }
-    return (uint64_t)(loop_wait_s * MS_PER_S + CYCLE_SLACK_MS);
+    return version;
 }
 
-struct patroni_replay patroni_key_replay(struct slice value)
+uint64_t patroni_cycle_ms(const struct patroni_facts *facts)
 {
-    return (struct patroni_replay){
-        .received = patroni_json_number(patroni_json_find(value, "receive_lsn")),
-        .replayed = patroni_json_number(patroni_json_find(value, "replay_lsn"))};
+    return (uint64_t)patroni_config_timeouts(&facts->config, patroni_facts_version(facts))
+               .loop_wait_ms +
+           CYCLE_SLACK_MS;
 }
 
 struct patroni_observation patroni_replay_of(const struct patroni_member_facts *report)
 {
-    const struct patroni_replay in_key = patroni_key_replay(report->value);
-    const struct patroni_replay in_check = patroni_api_replay(report->body);
+    const struct patroni_replay in_key = report->key.replay;
+    const struct patroni_replay in_check = report->body.replay;
 
     if (in_key.replayed > 0 &&
         (in_check.replayed == 0 || report->value_index > report->body_index)) {
@@ -181,8 +177,9 @@ struct patroni_source patroni_source_of(const struct patroni_facts *facts)
 
         if (slice_equal(report->name, facts->holder)) {
             source.report = report;
-            source.timeline = patroni_json_number(patroni_json_find(report->value, "timeline"));
-            source.senders = patroni_api_senders(report->body, &source.senders_position);
+            source.timeline = report->key.timeline;
+            source.senders = report->body.senders;
+            source.senders_position = patroni_senders_position(&report->body);
         }
     }
     return source;
@@ -207,35 +204,28 @@ static void replication_find_sender(struct patroni_replication *replication, str
     }
 }
 
-static bool replication_is_broken(const struct patroni_replication *replication, struct slice value,
+static bool replication_is_broken(const struct patroni_replication *replication,
+                                  const struct patroni_report *key,
                                   const struct patroni_source *source, bool check_is_later)
 {
-    const bool streaming =
-        patroni_json_is(patroni_json_find(value, "replication_state"), "streaming");
-
     /* Patroni omits the timeline if it cannot read it, which says nothing about streaming. */
-    if ((replication->timeline > 0 && replication->timeline < source->timeline) ||
-        (!streaming && patroni_member_version(value) >= PATRONI_VERSION(3, 0, 4))) {
+    if ((key->timeline > 0 && key->timeline < source->timeline) ||
+        (!key->streaming && key->version >= PATRONI_VERSION(3, 0, 4))) {
         return true;
     }
     /* Consul's agent sends the check's output minutes late. A replica that has passed the position
      * in that output has connected since, unless it has done so on a timeline of its own. */
-    const bool own_timeline = source->timeline > 0 && replication->timeline > source->timeline;
-    const bool connected_since = replication->position > source->senders_position && !own_timeline;
+    const bool own_timeline = source->timeline > 0 && key->timeline > source->timeline;
+    const bool connected_since = key->position > source->senders_position && !own_timeline;
 
-    return replication->listed == PATRONI_NO && (check_is_later || !streaming) &&
-           !connected_since && !replication->cascading;
+    return replication->listed == PATRONI_NO && (check_is_later || !key->streaming) &&
+           !connected_since && !key->cascading;
 }
 
 struct patroni_replication patroni_replication_of(const struct patroni_member_facts *report,
                                                   const struct patroni_source *source)
 {
-    const struct slice tags = patroni_json_find(report->value, "tags");
-    struct patroni_replication replication = {
-        .timeline = patroni_json_number(patroni_json_find(report->value, "timeline")),
-        .position = patroni_json_number(patroni_json_find(report->value, "xlog_location")),
-        .cascading = patroni_json_find(tags, "replicatefrom").size > 0,
-        .nostream = patroni_json_is(patroni_json_find(tags, "nostream"), PATRONI_JSON_YES)};
+    struct patroni_replication replication = {0};
 
     if (source->report == NULL) {
         return replication;
@@ -248,6 +238,6 @@ struct patroni_replication patroni_replication_of(const struct patroni_member_fa
     replication.confirmed = replication.listed == PATRONI_YES && check_is_later;
     replication.disconnected =
         !replication.confirmed &&
-        replication_is_broken(&replication, report->value, source, check_is_later);
+        replication_is_broken(&replication, &report->key, source, check_is_later);
     return replication;
 }

@@ -6,6 +6,8 @@
  * Results borrow from the arguments. */
 
 #include "server/cluster/readers/patroni_history.h"
+#include "server/state/patroni/patroni_config.h"
+#include "server/state/patroni/patroni_keys.h"
 #include "server/state/patroni/patroni_read.h"
 
 enum {
@@ -23,9 +25,9 @@ enum patroni_outcome { PATRONI_UNKNOWN, PATRONI_YES, PATRONI_NO, PATRONI_MAYBE, 
 /* What the servers know about a member. */
 struct patroni_member_facts {
     struct slice name;
-    struct slice node;  /* the node of its session */
-    struct slice value; /* The JSON in its key. Empty if only its service instance is left. */
-    struct slice body;  /* the last response of its REST API to a health check, or empty */
+    struct slice node;          /* the node of its session */
+    struct patroni_report key;  /* It is missing if only its service instance is left. */
+    struct patroni_report body; /* the last response of its REST API to a health check, if any */
     uint64_t value_index, body_index; /* the Raft indexes at which they were written */
     bool serves; /* An instance of it for readers passes its checks. Only the levels use this. */
 
@@ -40,9 +42,12 @@ struct patroni_member_facts {
     bool api_on_loopback; /* Its api_url has a loopback address, and its node has another kind. */
 };
 
-/* What the servers know about a cluster. A missing key has an empty value. */
+/* What the servers know about a cluster. */
 struct patroni_facts {
-    struct slice config, sync, status, failover;
+    struct patroni_config config;
+    struct patroni_sync sync;
+    struct patroni_status status;
+    struct patroni_failover failover;
     struct slice holder;      /* Empty if the lock is free. */
     struct slice lost;        /* the names of the members whose registration is lost */
     struct slice vanished;    /* a member whose key has been missing for too long */
@@ -88,16 +93,17 @@ struct patroni_member_facts *patroni_facts_member(struct patroni_facts *facts, s
 
 /* --- conclusions --- */
 
-/* Returns true if one of the keys is not a JSON object, or if some facts were omitted. */
+/* Returns true if one of the keys is malformed, or if some facts were omitted. */
 bool patroni_facts_are_malformed(const struct patroni_facts *facts);
 /* Returns true if two addresses keep taking the member's key in turn. Brings `*expires_ms` forward
  * to when that ends. */
 bool patroni_is_duplicate(const struct patroni_facts *facts, struct slice member,
                           uint64_t *expires_ms);
-/* Returns the time within which a member reports a change. It follows from loop_wait. */
+/* Returns the version of the holder's Patroni, or else that of another member's, or 0. */
+uint64_t patroni_facts_version(const struct patroni_facts *facts);
+/* Returns the time within which a member reports a change. It follows from loop_wait. If that is
+ * unclear, it is at least the default, and the cluster's status says so. */
 uint64_t patroni_cycle_ms(const struct patroni_facts *facts);
-/* Returns the replay positions in `value`, the JSON in a member key. Patroni has them since 4.1. */
-struct patroni_replay patroni_key_replay(struct slice value);
 /* Returns the replay positions in the member's key, or in its check if that is more recent. */
 struct patroni_observation patroni_replay_of(const struct patroni_member_facts *report);
 
@@ -115,12 +121,10 @@ struct patroni_source patroni_source_of(const struct patroni_facts *facts);
 
 /* What a member and the holder report about that member's replication. */
 struct patroni_replication {
-    uint64_t timeline, position; /* as in its key, or 0 */
-    bool cascading, nostream;    /* whether it has the tags replicatefrom and nostream */
-    enum patroni_outcome listed; /* whether the holder's check shows that it streams */
-    struct slice sync_state;     /* the JSON value in that check, if it is listed */
-    bool confirmed;              /* That check has listed it since it wrote its key. */
-    bool disconnected;           /* Its key or the holder's check says that it does not stream. */
+    enum patroni_outcome listed;        /* whether the holder's check shows that it streams */
+    enum patroni_sync_state sync_state; /* as in that check, if it is listed */
+    bool confirmed;                     /* That check has listed it since it wrote its key. */
+    bool disconnected; /* Its key or the holder's check says that it does not stream. */
 };
 /* Compares the member's key with the holder's check. If they disagree, the later one counts. */
 struct patroni_replication patroni_replication_of(const struct patroni_member_facts *report,

@@ -3,8 +3,7 @@
 #include "server/cluster/readers/patroni_history.h"
 
 #include "kv/util/hash.h"
-#include "server/state/patroni/patroni.h"
-#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_keys.h"
 
 enum { SPACING_MS = 3000 };
 /* A member key and a check can report the same moment, so a confirmation must come this much later.
@@ -31,7 +30,7 @@ void patroni_history_add_status(struct patroni_history *history, const struct kv
                                 uint64_t now_ms)
 {
     struct patroni_position *positions = history->positions;
-    const uint64_t bytes = patroni_json_number(patroni_json_get_first(entry->value, "optime"));
+    const uint64_t bytes = patroni_status_parse(patroni_head(entry->value)).position;
 
     /* After a failover that has lost WAL, no replica needs to reach the earlier positions. */
     if (bytes < positions[0].bytes) {
@@ -72,14 +71,14 @@ void patroni_history_add_member(struct patroni_history *history, struct slice na
                                 const struct kv_entry *entry, uint64_t now_ms)
 {
     struct patroni_member_history *member = &history->members[history_find(history, hash_of(name))];
-    const struct slice state = patroni_json_get_first(entry->value, "state");
-    const uint32_t address = hash_of(patroni_json_get_first(entry->value, "conn_url"));
-    const uint32_t phase = hash_of(patroni_json_get_first(entry->value, "role")) ^ hash_of(state) ^
+    const struct patroni_report key = patroni_report_parse(patroni_head(entry->value));
+    const uint32_t address = hash_of(key.conn_url_escaped);
+    const uint32_t phase = hash_of(key.role_name) ^ hash_of(key.state_name) ^
                            (uint32_t)hash_bytes(HASH_INITIAL, entry->session.bytes, UUID_BYTES);
 
     if (member->name != hash_of(name)) {
         *member = (struct patroni_member_history){.name = hash_of(name), .phase = phase};
-        if (entry->create_index == entry->modify_index && patroni_member_replicates(entry->value)) {
+        if (entry->create_index == entry->modify_index && patroni_report_replicates(&key)) {
             member->changed_ms = now_ms;
         }
     }
@@ -87,12 +86,12 @@ void patroni_history_add_member(struct patroni_history *history, struct slice na
     if (entry->create_index == entry->modify_index) {
         member->down_ms = 0; /* Its Patroni has just started. */
     }
-    if (entry->create_index == entry->modify_index || !patroni_json_is(state, "stopped")) {
+    if (entry->create_index == entry->modify_index || key.state != PATRONI_PG_STOPPED) {
         member->stopped_ms = 0;
     } else if (!member->halted) {
         member->stopped_ms = now_ms;
     }
-    member->halted = !patroni_json_is(state, "running stopping");
+    member->halted = key.state != PATRONI_PG_RUNNING && key.state != PATRONI_PG_STOPPING;
     if (member->phase != phase) {
         member->phase = phase;
         member->changed_ms = now_ms;

@@ -45,12 +45,8 @@
 #include "server/cluster/readers/patroni_lag.h"
 
 #include "kv/util/hash.h"
-#include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/state/patroni/patroni.h"
-#include "server/state/patroni/patroni_json.h"
-
-enum { LIMIT_MS_MIN = 1000, LIMIT_MS_MAX = 24 * 3600 * MS_PER_S };
 
 enum {
     ARCHIVE_HOLD_SPANS = 10, /* An idle primary archives nothing, so the wait for that must end. */
@@ -78,48 +74,6 @@ struct evaluation {
     uint64_t *expires_ms;
     struct replica *replicas, *end; /* all members except the holder */
 };
-
-/* --- the setting --- */
-
-/* Accepts seconds, as in Patroni's own settings, and the units of PostgreSQL and of Consul. Returns
- * 0 for anything else. */
-static double limit_parse_ms(struct slice value)
-{
-    const struct slice text = patroni_json_text(value);
-    struct errmsg ignored;
-    int64_t ns;
-
-    if (duration_parse(text, &ns, &ignored)) {
-        return (double)ns / NS_PER_MS;
-    }
-    if (text.size > 0 && slice_lower(text.data[text.size - 1]) >= 'a') {
-        return patroni_json_milliseconds(value);
-    }
-    return (double)patroni_json_number(value) * MS_PER_S;
-}
-
-bool patroni_lag_limit(struct slice config, uint64_t *limit_ms)
-{
-    const struct slice value =
-        patroni_json_find(patroni_json_find(config, "proconsul"), "max_replica_lag");
-
-    *limit_ms = PATRONI_LAG_DEFAULT_MS;
-    if (value.size == 0) {
-        return true;
-    }
-    /* YAML turns `off` into false. */
-    if (patroni_json_is(value, "off false")) {
-        *limit_ms = 0;
-        return true;
-    }
-    const double ms = limit_parse_ms(value);
-
-    if (ms >= LIMIT_MS_MIN && ms <= LIMIT_MS_MAX) {
-        *limit_ms = (uint64_t)ms;
-        return true;
-    }
-    return false;
-}
 
 /* --- the primary's positions --- */
 
@@ -151,8 +105,7 @@ static void history_add_position(const struct evaluation *run)
 {
     struct patroni_lag_history *history = run->history;
     struct patroni_lag_position *positions = history->positions;
-    const uint64_t bytes =
-        patroni_json_number(patroni_json_find(run->input->facts->status, "optime"));
+    const uint64_t bytes = run->input->facts->status.position;
 
     /* After a failover that has lost WAL, no replica needs to reach the earlier positions. */
     if (history->position_count > 0 && bytes < positions[history->position_count - 1].bytes) {
@@ -242,28 +195,27 @@ static struct patroni_lag_replica *replica_find(const struct evaluation *run, st
 
 /* A member keeps its last position, timeline and tags when its key expires. */
 static void replica_observe(const struct evaluation *run, const struct patroni_member_facts *report,
-                            const struct patroni_replication *replication,
                             struct patroni_lag_replica *replica)
 {
     replica->seen_ms = run->now_ms;
-    if (replication->position > 0 && report->value_index != replica->key.index) {
-        replica->position = replication->position;
-        replica->key = (struct patroni_lag_report){patroni_key_replay(report->value),
-                                                   report->value_index, run->now_ms};
+    if (report->key.position > 0 && report->value_index != replica->key.index) {
+        replica->position = report->key.position;
+        replica->key =
+            (struct patroni_lag_report){report->key.replay, report->value_index, run->now_ms};
     }
     /* When a check gets no response, the older output of another check takes its place. */
     if (report->body_index > replica->check.index) {
-        replica->check = (struct patroni_lag_report){patroni_api_replay(report->body),
-                                                     report->body_index, run->now_ms};
+        replica->check =
+            (struct patroni_lag_report){report->body.replay, report->body_index, run->now_ms};
     }
-    if (report->value.size > 0) {
-        replica->cascading = replication->cascading;
-        replica->nostream = replication->nostream;
+    if (report->key.text.size > 0) {
+        replica->cascading = report->key.cascading;
+        replica->nostream = report->key.nostream;
     } else {
         replica->key.replay = (struct patroni_replay){0}; /* Replay continues without Patroni. */
     }
-    if (replication->timeline > 0 || patroni_member_replicates(report->value)) {
-        replica->timeline = replication->timeline;
+    if (report->key.timeline > 0 || patroni_report_replicates(&report->key)) {
+        replica->timeline = report->key.timeline;
     }
 }
 
@@ -282,9 +234,9 @@ static bool replica_is_disconnected(const struct evaluation *run,
                                     const struct patroni_replication *replication,
                                     const struct patroni_lag_replica *replica)
 {
-    if (patroni_member_replicates(report->value)) {
+    if (patroni_report_replicates(&report->key)) {
         /* With the tag nostream, a replica is meant to read the WAL archive instead. */
-        return replication->disconnected && !replication->nostream;
+        return replication->disconnected && !report->key.nostream;
     }
     /* Only the primary's check is left. Consul's agents send its output minutes late, so a replica
      * that has passed the position in that output may have connected since. */
@@ -342,7 +294,7 @@ static enum readers_reason replica_measure(const struct evaluation *run,
     uint64_t lacks_ms = lacks_since(run, past->position);
 
     /* A running replica that has never stated a position gives no evidence. */
-    if (past->position == 0 && patroni_member_replicates(report->value)) {
+    if (past->position == 0 && patroni_report_replicates(&report->key)) {
         lacks_ms = 0;
     }
     const uint64_t receipt_age_ms = key_age_ms(run, past, lacks_ms);
@@ -379,7 +331,7 @@ static void evaluation_add(struct evaluation *run, const struct patroni_member_f
     const struct patroni_replication replication = patroni_replication_of(report, &run->source);
     struct patroni_lag_replica *past = replica_find(run, report->name);
 
-    replica_observe(run, report, &replication, past);
+    replica_observe(run, report, past);
     if (report == run->source.report) {
         return;
     }
@@ -545,10 +497,10 @@ void patroni_lag_evaluate(const struct patroni_lag_input *input, struct buffer *
                              .history = input->history,
                              .source = patroni_source_of(facts),
                              .now_ms = facts->now_ms,
+                             .limit_ms = facts->config.replica_lag_ms,
                              .cycle_ms = patroni_cycle_ms(facts)};
 
     run.expires_ms = expires_ms;
-    (void)patroni_lag_limit(facts->config, &run.limit_ms); /* The status reports a bad value. */
     if (run.limit_ms == 0 || facts->count > READERS_MEMBERS_MAX) {
         *run.history = (struct patroni_lag_history){0};
         return;

@@ -7,10 +7,7 @@
 #include "server/cluster/readers/patroni_facts.h"
 #include "server/state/readers/readers.h"
 
-enum {
-    PATRONI_LAG_DEFAULT_MS = 30000,
-    PATRONI_LAG_POSITIONS = 32,
-};
+enum { PATRONI_LAG_POSITIONS = 32 };
 
 /* What a member has reported. The Raft index tells a new report from an old one. */
 struct patroni_lag_report {
@@ -43,11 +40,6 @@ struct patroni_lag_history {
     struct patroni_lag_position positions[PATRONI_LAG_POSITIONS]; /* the oldest first */
     struct patroni_lag_replica replicas[READERS_MEMBERS_MAX];
 };
-
-/* Reads proconsul.max_replica_lag in `config`, the JSON in a cluster's key "config". Sets
- * `*limit_ms`, which is 0 if the rule is off. For an invalid value, it sets the default and returns
- * false. */
-bool patroni_lag_limit(struct slice config, uint64_t *limit_ms);
 
 /* Returns what the last evaluation has found about a member, or a zeroed struct. `history` may be
  * NULL. */

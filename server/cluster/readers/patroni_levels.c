@@ -23,24 +23,31 @@ static void reading_add_member(void *context, const struct patroni_member_key *k
 
     if (report != NULL) {
         report->node = key->session.node;
-        report->value = patroni_facts_admit(&reading->facts, key->entry.value, &reading->records);
+        report->key = patroni_report_parse(
+            patroni_facts_admit(&reading->facts, key->entry.value, &reading->records));
         report->value_index = key->entry.modify_index;
     }
+}
+
+/* Returns the value of one of the cluster's keys, which is empty if it is missing or too large. */
+static struct slice reading_get(struct reading *reading, struct slice suffix)
+{
+    struct kv_entry entry;
+
+    if (!patroni_find(reading->txn, reading->prefix, suffix, SLICE_EMPTY, &entry)) {
+        return SLICE_EMPTY;
+    }
+    return patroni_facts_admit(&reading->facts, entry.value, &reading->records);
 }
 
 static void reading_add_keys(struct reading *reading)
 {
     struct patroni_facts *facts = &reading->facts;
-    const struct slice suffixes[] = {PATRONI_CONFIG, PATRONI_STATUS, PATRONI_SYNC,
-                                     PATRONI_FAILOVER};
-    struct slice *const values[] = {&facts->config, &facts->status, &facts->sync, &facts->failover};
-    struct kv_entry entry;
 
-    for (size_t i = 0; i < ARRAY_COUNT(values); i++) {
-        if (patroni_find(reading->txn, reading->prefix, suffixes[i], SLICE_EMPTY, &entry)) {
-            *values[i] = patroni_facts_admit(facts, entry.value, &reading->records);
-        }
-    }
+    facts->config = patroni_config_parse(reading_get(reading, PATRONI_CONFIG));
+    facts->status = patroni_status_parse(reading_get(reading, PATRONI_STATUS));
+    facts->sync = patroni_sync_parse(reading_get(reading, PATRONI_SYNC));
+    facts->failover = patroni_failover_parse(reading_get(reading, PATRONI_FAILOVER));
     patroni_members_visit(reading->txn, reading->prefix, reading_add_member, reading,
                           &reading->records);
 }

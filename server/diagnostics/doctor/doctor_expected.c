@@ -3,7 +3,6 @@
 #include "kv/util/macros.h"
 #include "server/diagnostics/doctor/doctor_internal.h"
 #include "server/state/patroni/patroni_api.h"
-#include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/node_members.h"
 
@@ -66,17 +65,16 @@ bool doctor_check_is_expected(struct store_txn *txn, const struct caller *caller
 {
     const bool pending = check->output.size == 0 && slice_equal(check->type, SLICE_LITERAL("http"));
     const struct slice path = pending ? SLICE_LITERAL("replica") : doctor_path_in(check->output);
-    const struct slice body = patroni_check_body(check->output);
-    const struct slice tags = patroni_json_find(body, "tags");
-    const bool replica = patroni_member_replicates(body);
+    const struct patroni_report body = patroni_report_parse(patroni_check_body(check->output));
+    const bool replica = patroni_report_replicates(&body);
 
-    if (replica && patroni_json_truthy(patroni_json_find(tags, "noloadbalance"))) {
+    if (replica && body.noloadbalance) {
         return true;
     }
     for (size_t i = 0; i < ARRAY_COUNT(role_paths) && check->service_id.size > 0; i++) {
         if (slice_equal(path, slice_from_text(role_paths[i].path))) {
             const bool other_role =
-                role_paths[i].needs_replica ? patroni_member_leads(body) : replica;
+                role_paths[i].needs_replica ? patroni_report_leads(&body) : replica;
 
             /* An agent can defer a change of only the output for minutes. The catalog may then
              * have an error from before Patroni started, or no output, so the locks count too. */

@@ -13,7 +13,8 @@
 #include "server/config/config.h"
 #include "server/consensus/consensus.h"
 #include "server/diagnostics/doctor/doctor_internal.h"
-#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_config.h"
+#include "server/state/patroni/patroni_keys.h"
 #include "server/state/patroni/patroni_read.h"
 #include "session/session.h"
 
@@ -24,10 +25,6 @@ enum {
     MEMBERS_MAX = 64,     /* The settings of further members are not checked. */
     INSTANCES_MAX = 2048, /* of one service, in the search for Citus workers */
     NOTES_MAX = 10,       /* Further clusters get no note of the same kind. */
-    /* Patroni's defaults (patroni/config.py), in seconds. */
-    DEFAULT_TTL = 30,
-    DEFAULT_LOOP_WAIT = 10,
-    DEFAULT_RETRY_TIMEOUT = 10,
 };
 
 struct cluster {
@@ -72,34 +69,25 @@ static bool cluster_has(const struct cluster *cluster, const char *status)
 
 /* --- settings --- */
 
-/* Returns a positive setting. Patroni also accepts a number in quotes. */
-static int64_t config_number(struct slice config, const char *name, int64_t otherwise)
-{
-    const uint64_t number = patroni_json_number(patroni_json_get(config, name));
-
-    return number >= 1 && number <= INT32_MAX ? (int64_t)number : otherwise;
-}
-
 /* Returns true if one silent standby makes commits wait. A quorum may have a standby to spare. */
-static bool cluster_waits_for_standby(const struct cluster *cluster, struct slice config)
+static bool cluster_waits_for_standby(const struct cluster *cluster,
+                                      const struct patroni_config *config)
 {
-    const enum patroni_sync_mode mode = patroni_sync_mode(config);
+    const enum patroni_sync_mode mode = config->sync_mode;
     const int64_t members = (int64_t)json_array_size(json_object_get(cluster->status, "Members"));
-    const bool spare = members - 1 > config_number(config, "synchronous_node_count", 1);
+    const bool spare = members - 1 > (config->sync_count > 1 ? config->sync_count : 1);
 
     return mode == PATRONI_SYNC_ON || (mode == PATRONI_SYNC_QUORUM && !spare);
 }
 
-static void cluster_check_standby_detection(const struct cluster *cluster, struct slice config)
+static void cluster_check_standby_detection(const struct cluster *cluster,
+                                            const struct patroni_config *config)
 {
-    const struct slice parameters =
-        patroni_json_get(patroni_json_get(config, "postgresql"), "parameters");
     const double timeout_s =
-        patroni_json_milliseconds(patroni_json_get_nocase(parameters, "wal_sender_timeout")) / 1000;
+        patroni_config_parameters(config, PATRONI_ROLE_UNKNOWN, 0).sender_timeout_ms / 1000;
     /* PostgreSQL's default is 60 s, and 0 turns the timeout off. */
     const bool slow_sender = timeout_s <= 0 || timeout_s > PATRONI_RECOMMENDED_WAL_SENDER_TIMEOUT_S;
-    const bool slow_loop =
-        config_number(config, "loop_wait", DEFAULT_LOOP_WAIT) > PATRONI_RECOMMENDED_LOOP_WAIT_S;
+    const bool slow_loop = config->loop_wait_s > PATRONI_RECOMMENDED_LOOP_WAIT_S;
 
     if ((slow_loop || slow_sender) && cluster_waits_for_standby(cluster, config)) {
         doctor_add(&cluster->round->findings, DOCTOR_PATRONI_SLOW_DETECTION, cluster->subject,
@@ -117,29 +105,30 @@ static void cluster_note(const struct cluster *cluster, enum doctor_kind kind)
     }
 }
 
-static void cluster_check_defaults(const struct cluster *cluster, struct slice config)
+static void cluster_check_defaults(const struct cluster *cluster,
+                                   const struct patroni_config *config)
 {
-    if (config.size == 0) {
+    if (config->text.size == 0) {
         return;
     }
-    if (!patroni_json_is(patroni_json_find(config, "failsafe_mode"), PATRONI_JSON_YES)) {
+    if (config->failsafe != TRISTATE_YES) {
         cluster_note(cluster, DOCTOR_PATRONI_NO_FAILSAFE);
     }
     /* A standby cluster confirms no commits. */
-    if (patroni_sync_mode(config) == PATRONI_SYNC_OFF && !patroni_is_standby_cluster(config)) {
+    if (!patroni_config_is_synchronous(config) && config->standby != TRISTATE_YES) {
         cluster_note(cluster, DOCTOR_PATRONI_ASYNCHRONOUS);
     }
 }
 
-/* Checks the cluster's dynamic configuration. `config` may be empty. */
-static void cluster_check_settings(const struct cluster *cluster, struct slice config)
+/* Checks the cluster's dynamic configuration. The key may be missing. */
+static void cluster_check_settings(const struct cluster *cluster,
+                                   const struct patroni_config *config)
 {
     struct doctor_findings *findings = &cluster->round->findings;
     /* This rule is in Patroni's documentation of the three settings. */
-    const int64_t needed_s = config_number(config, "loop_wait", DEFAULT_LOOP_WAIT) +
-                             2 * config_number(config, "retry_timeout", DEFAULT_RETRY_TIMEOUT);
+    const int64_t needed_s = config->loop_wait_s + 2 * config->retry_s;
 
-    if (config_number(config, "ttl", DEFAULT_TTL) < needed_s) {
+    if (config->ttl_s < needed_s) {
         doctor_add(findings, DOCTOR_PATRONI_TIMING, cluster->subject, "%" PRId64, needed_s);
     }
     /* A long pause is one of the cluster's problems. */
@@ -187,10 +176,10 @@ static void round_find_switchovers(struct doctor_round *round, struct store_txn 
 static bool cluster_is_switching(const struct cluster *cluster)
 {
     json_t *switching = cluster->round->switching;
-    const struct slice request = cluster_json(cluster, PATRONI_FAILOVER);
+    const struct patroni_failover request =
+        patroni_failover_parse(cluster_json(cluster, PATRONI_FAILOVER));
 
-    if (patroni_json_get(request, "leader").size > 0 &&
-        patroni_json_get(request, "scheduled_at").size == 0) {
+    if (request.switchover && request.scheduled_at.size == 0) {
         (void)json_object_set_nocheck(switching, cluster->subject.leader_key, json_null());
     }
     return json_object_get(switching, cluster->subject.leader_key) != NULL;
@@ -213,7 +202,7 @@ static void cluster_check_api(const struct cluster *cluster, struct slice node, 
 {
     if (value.size <= PATRONI_VALUE_BYTES_MAX) {
         doctor_rest_api_add(cluster->round, cluster->subject, node,
-                            patroni_json_text(patroni_json_get(value, "api_url")));
+                            patroni_report_parse(value).api_url);
     }
 }
 
@@ -392,7 +381,10 @@ static void cluster_check(struct doctor_round *round, struct store_txn *txn, con
         cluster_need_key(&cluster, PATRONI_SYNC, SLICE_EMPTY);
         cluster_need_key(&cluster, PATRONI_FAILOVER, SLICE_EMPTY);
         cluster_need_key(&cluster, PATRONI_STATUS, SLICE_EMPTY);
-        cluster_check_settings(&cluster, cluster_json(&cluster, PATRONI_CONFIG));
+        const struct patroni_config config =
+            patroni_config_parse(cluster_json(&cluster, PATRONI_CONFIG));
+
+        cluster_check_settings(&cluster, &config);
         cluster_check_early_failover(&cluster);
         cluster_check_members(&cluster);
         cluster_check_coordinator(&cluster);

@@ -11,7 +11,7 @@
 #include "server/base/wall.h"
 #include "server/diagnostics/explain/explain_internal.h"
 #include "server/state/patroni/patroni.h"
-#include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_report.h"
 
 enum {
     /* The typical delays between a failure and its symptom. */
@@ -148,9 +148,7 @@ static uint64_t clue_down_ms(const struct clue *clue)
     while (body.size > 0 && body.data[0] != '{') {
         body = slice_from(body.data + 1, body.size - 1);
     }
-    const struct slice started = patroni_json_find(body, "postmaster_start_time");
-
-    if (slice_copy_text(patroni_json_text(started), text, sizeof(text))) {
+    if (slice_copy_text(patroni_report_parse(body).started_at, text, sizeof(text))) {
         text[strlen("YYYY-MM-DD")] = 'T';
         (void)wall_parse(slice_from_text(text), &ms); /* An invalid time is no evidence. */
     }

@@ -6,7 +6,6 @@
 #include "kv/catalog/primary.h"
 #include "server/diagnostics/explain/explain_internal.h"
 #include "server/state/patroni/patroni_api.h"
-#include "server/state/patroni/patroni_json.h"
 
 enum role { ROLE_UNKNOWN, ROLE_PRIMARY, ROLE_REPLICA };
 
@@ -64,11 +63,10 @@ static bool output_is_of_other_role(struct slice output)
     if (brace == NULL || !slice_take_suffix(&url, SLICE_LITERAL(":"))) {
         return false;
     }
-    const struct slice body = slice_from(brace, output.size - (size_t)(brace - output.data));
+    const struct patroni_report body =
+        patroni_report_parse(slice_from(brace, output.size - (size_t)(brace - output.data)));
 
-    return !patroni_api_url_asks_leader(url) &&
-           patroni_json_is(patroni_json_find(body, "state"), "running") &&
-           patroni_json_is(patroni_json_find(body, "role"), "primary master standby_leader");
+    return !patroni_api_url_asks_leader(url) && patroni_report_leads(&body);
 }
 
 bool explain_is_of_sibling(struct store_txn *txn, const struct clue *clue, struct slice scope)

@@ -1,5 +1,5 @@
 /* Evaluates one Patroni cluster from the keys that Patroni writes (patroni/dcs/__init__.py,
- * versions 3 and 4).
+ * versions 3 to 5).
  *
  * These conditions complete docs/reference/patroni-status.md:
  * - A free lock suppresses the prediction's warnings, because a cluster without a primary needs
@@ -41,7 +41,6 @@
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
-#include "server/state/patroni/patroni_json.h"
 #include "server/state/primary/claim.h"
 #include "server/state/tables/acl.h"
 #include "session/session.h"
@@ -157,27 +156,25 @@ static void cluster_read_config(struct patroni_cluster *cluster)
     facts->replicated =
         claim_find(cluster->txn, CLAIM_CLUSTER, cluster->prefix, SLICE_EMPTY, &record) &&
         !record.single;
-    facts->config = cluster_get(cluster, PATRONI_CONFIG);
-    facts->sync = cluster_get(cluster, PATRONI_SYNC);
-    facts->status = cluster_get(cluster, PATRONI_STATUS);
-    facts->failover = cluster_get(cluster, PATRONI_FAILOVER);
-    cluster->health->paused = patroni_is_paused(facts->config);
-    cluster->health->failsafe =
-        patroni_json_is(patroni_json_find(facts->config, "failsafe_mode"), PATRONI_JSON_YES);
-    if (cluster->out == NULL || facts->config.size == 0) {
+    facts->config = patroni_config_parse(cluster_get(cluster, PATRONI_CONFIG));
+    facts->sync = patroni_sync_parse(cluster_get(cluster, PATRONI_SYNC));
+    facts->status = patroni_status_parse(cluster_get(cluster, PATRONI_STATUS));
+    facts->failover = patroni_failover_parse(cluster_get(cluster, PATRONI_FAILOVER));
+    cluster->health->paused = facts->config.paused == TRISTATE_YES;
+    cluster->health->failsafe = facts->config.failsafe == TRISTATE_YES;
+    if (cluster->out == NULL || facts->config.text.size == 0) {
         return;
     }
     json_member_bool(cluster->out, "Paused", cluster->health->paused);
     json_member_bool(cluster->out, "SynchronousMode",
-                     patroni_sync_mode(facts->config) != PATRONI_SYNC_OFF);
+                     patroni_config_is_synchronous(&facts->config));
     patroni_put_early(cluster);
 }
 
 /* Appends the member's tags. Each value is given as JSON text, because Patroni treats the string
  * "false" differently from false. */
-static void put_tags(struct buffer *out, struct slice value)
+static void put_tags(struct buffer *out, struct slice text)
 {
-    const struct slice text = patroni_json_find(value, "tags");
     json_t *tags = json_loadb(text.data, text.size, 0, NULL);
     const char *name;
     json_t *tag;
@@ -213,23 +210,19 @@ static void put_lag(struct buffer *out, const char *number_name, const char *tex
     json_member_format(out, text_name, "%" PRIu64 " %s", bytes, units[unit]);
 }
 
-/* Appends the optional fields of the member key `value` that `patronictl list` shows. */
-static void put_member_details(struct buffer *out, struct slice value)
+/* Appends the optional fields of a member key that `patronictl list` shows. */
+static void put_member_details(struct buffer *out, const struct patroni_report *key)
 {
-    const struct slice replication =
-        patroni_json_text(patroni_json_find(value, "replication_state"));
-    const uint64_t timeline = patroni_json_number(patroni_json_find(value, "timeline"));
-
-    if (replication.size > 0) {
-        json_member_string(out, "ReplicationState", replication);
+    if (key->replication_name.size > 0) {
+        json_member_string(out, "ReplicationState", key->replication_name);
     }
-    if (timeline > 0 && timeline <= UINT32_MAX) {
-        json_member_u64(out, "Timeline", timeline);
+    if (key->timeline > 0 && key->timeline <= UINT32_MAX) {
+        json_member_u64(out, "Timeline", key->timeline);
     }
-    if (patroni_json_truthy(patroni_json_find(value, "pending_restart"))) {
+    if (key->pending_restart) {
         json_member_bool(out, "PendingRestart", true);
     }
-    put_tags(out, value);
+    put_tags(out, key->tags_json);
 }
 
 /* Returns true if the session's token expires soon. A token that is not found may be one of a site,
@@ -294,26 +287,30 @@ static bool host_is_loopback(struct slice host)
 static bool cluster_api_is_on_loopback(const struct patroni_cluster *cluster,
                                        const struct patroni_member_facts *report)
 {
-    const struct slice url = patroni_json_text(patroni_json_find(report->value, "api_url"));
     struct catalog_node node;
     struct slice host;
     uint32_t port;
 
-    return patroni_url_endpoint(url, &host, &port) && host_is_loopback(host) &&
+    return patroni_url_endpoint(report->key.api_url, &host, &port) && host_is_loopback(host) &&
            catalog_node_find(cluster->txn, report->node, &node) && !host_is_loopback(node.address);
 }
 
 static void cluster_read_member(void *context, const struct patroni_member_key *key)
 {
     struct patroni_cluster *cluster = context;
-    const struct slice value = cluster_admit(cluster, key->entry.key, key->entry.value);
+    const struct patroni_report value =
+        patroni_report_parse(cluster_admit(cluster, key->entry.key, key->entry.value));
     struct patroni_member_facts *report = patroni_facts_member(&cluster->facts, key->name);
 
     cluster->members++;
-    cluster->empty_members += patroni_json_is(patroni_json_find(value, "role"), "uninitialized");
+    cluster->empty_members += value.role == PATRONI_ROLE_UNINITIALIZED;
     if (slice_equal(key->name, cluster->holder)) {
         cluster->holder_value = key->entry.value;
-        if (patroni_member_leads(value) && !patroni_member_is_standby_leader(value)) {
+        /* A key that is hidden or too large has not been parsed. */
+        cluster->timeline = value.text.size > 0
+                                ? value.timeline
+                                : patroni_report_parse(patroni_head(key->entry.value)).timeline;
+        if (value.role == PATRONI_ROLE_PRIMARY && value.state == PATRONI_PG_RUNNING) {
             cluster->health->primary_index = key->entry.modify_index;
             cluster->health->primary_ms =
                 patroni_history_of(cluster->facts.history, key->name).changed_ms;
@@ -321,7 +318,7 @@ static void cluster_read_member(void *context, const struct patroni_member_key *
     }
     if (report != NULL) {
         report->node = key->session.node;
-        report->value = value;
+        report->key = value;
         report->value_index = key->entry.modify_index;
         report->session_index = key->session.create_index;
         report->token_expires = cluster_token_expires(cluster, &key->session);
@@ -334,12 +331,10 @@ static void cluster_read_member(void *context, const struct patroni_member_key *
 static bool member_lag(const struct patroni_cluster *cluster,
                        const struct patroni_member_facts *member, uint64_t *bytes)
 {
-    const uint64_t timeline = patroni_json_number(patroni_json_get(member->value, "timeline"));
-    const uint64_t own = patroni_json_number(patroni_json_get(member->value, "xlog_location"));
-    const uint64_t leader = patroni_json_number(patroni_json_get(cluster->facts.status, "optime"));
+    const uint64_t own = member->key.position, leader = cluster->facts.status.position;
 
     /* Positions on different timelines cannot be compared. */
-    if (timeline != 0 && timeline != cluster->timeline) {
+    if (member->key.timeline != 0 && member->key.timeline != cluster->timeline) {
         return false;
     }
     /* The two positions are written at different times, so a replica can appear to be ahead. */
@@ -363,8 +358,9 @@ static void cluster_note_primary(const struct patroni_cluster *cluster)
         const struct patroni_member_facts *member = &facts->reports[i];
 
         if (slice_equal(member->name, cluster->holder)) {
-            health->holder_down = member->contact != PATRONI_RESPONDS ||
-                                  (member->value.size > 0 && !patroni_member_leads(member->value));
+            health->holder_down =
+                member->contact != PATRONI_RESPONDS ||
+                (member->key.text.size > 0 && !patroni_report_leads(&member->key));
         } else if (member_lag(cluster, member, &lag) && lag >= health->lag_bytes) {
             health->lag_known = true;
             health->lag_bytes = lag;
@@ -385,33 +381,33 @@ static void cluster_put_member(void *context, const struct patroni_member_key *k
     if (member != NULL) {
         streams = cluster->prediction.streams[member - facts->reports];
     } else {
-        unexamined.value = cluster_admit(cluster, key->entry.key, key->entry.value);
+        unexamined.key =
+            patroni_report_parse(cluster_admit(cluster, key->entry.key, key->entry.value));
         member = &unexamined;
     }
-    if (member->value.size == 0 && !patroni_sees(cluster, key->entry.key)) {
+    if (member->key.text.size == 0 && !patroni_sees(cluster, key->entry.key)) {
         return;
     }
     json_open(out, '{');
     json_member_string(out, "Name", member->name);
-    json_member_string(out, "Role", patroni_json_text(patroni_json_get(member->value, "role")));
-    json_member_string(out, "State", patroni_json_text(patroni_json_get(member->value, "state")));
+    json_member_string(out, "Role", member->key.role_name);
+    json_member_string(out, "State", member->key.state_name);
     cluster_put_node(cluster, "Node", member->node);
-    put_member_details(out, member->value);
+    put_member_details(out, &member->key);
     if (member != &unexamined && cluster->registrations[member - facts->reports].lost) {
         json_member_format(out, "LostInstance", "%.*s/%.*s", (int)cluster->scope.size,
                            cluster->scope.data, (int)member->name.size, member->name.data);
     }
     if (!slice_equal(member->name, cluster->holder) && facts->count < PATRONI_MEMBERS_MAX) {
         uint64_t lag;
-        const struct slice names = patroni_json_get(facts->sync, "sync_standby");
-        /* Patroni escapes names that are not ASCII, so the string must be decoded. */
-        json_t *standbys = json_loadb(names.data, names.size, JSON_DECODE_ANY, NULL);
+        struct buffer standbys = {0};
 
-        if (patroni_standbys_match(json_slice(standbys), member->name) &&
-            patroni_sync_mode(facts->config) != PATRONI_SYNC_OFF) {
+        if (patroni_standbys_match(patroni_unescape(facts->sync.standbys_escaped, &standbys),
+                                   member->name) &&
+            patroni_config_is_synchronous(&facts->config)) {
             json_member_bool(out, "Synchronous", true);
         }
-        json_decref(standbys);
+        buffer_deinit(&standbys);
         if (patroni_is_down(member)) {
             json_member_bool(out, "Down", true);
         }
@@ -451,8 +447,6 @@ static void cluster_find_timeline(struct patroni_cluster *cluster)
 {
     const struct patroni_facts *facts = &cluster->facts;
 
-    cluster->timeline =
-        patroni_json_number(patroni_json_get_first(cluster->holder_value, "timeline"));
     if (facts->history != NULL && cluster->timeline != 0) {
         facts->history->timeline = cluster->timeline;
     } else if (facts->history != NULL) {
@@ -554,16 +548,18 @@ static void cluster_conclude(struct patroni_cluster *cluster)
 void patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
                       struct slice leader_key, struct buffer *out, struct patroni_health *health)
 {
-    struct patroni_cluster cluster = {
-        .view = view,
-        .txn = txn,
-        .out = out,
-        .health = health,
-        .leader_key = leader_key,
-        .holder = SLICE_EMPTY,
-        .holder_node = SLICE_EMPTY,
-        .holder_value = SLICE_EMPTY,
-        .facts = {.history = view->history, .now_ms = view->now_ms, .wall_ms = wall_now_ms()}};
+    struct patroni_cluster cluster = {.view = view,
+                                      .txn = txn,
+                                      .out = out,
+                                      .health = health,
+                                      .leader_key = leader_key,
+                                      .holder = SLICE_EMPTY,
+                                      .holder_node = SLICE_EMPTY,
+                                      .holder_value = SLICE_EMPTY,
+                                      .facts = {.config = patroni_config_parse(SLICE_EMPTY),
+                                                .history = view->history,
+                                                .now_ms = view->now_ms,
+                                                .wall_ms = wall_now_ms()}};
     struct patroni_history before = {0};
 
     if (view->history != NULL) {

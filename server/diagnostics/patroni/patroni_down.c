@@ -7,12 +7,11 @@
 #include "server/base/wall.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
 #include "server/diagnostics/runbook/runbook.h"
-#include "server/state/patroni/patroni_json.h"
 
 bool patroni_is_down(const struct patroni_member_facts *member)
 {
-    return member->value.size > 0 &&
-           (member->contact != PATRONI_RESPONDS || !patroni_member_runs(member->value));
+    return member->key.text.size > 0 &&
+           (member->contact != PATRONI_RESPONDS || member->key.state != PATRONI_PG_RUNNING);
 }
 
 /* `due_ms` is the Unix time by which it becomes a warning. */
@@ -59,13 +58,13 @@ static void down_add_listed(struct patroni_cluster *cluster,
         past.down_ms + PATRONI_LASTING_MS <= cluster->facts.now_ms) {
         return;
     }
-    if (stopped_ms != 0 && patroni_json_is(patroni_json_find(member->value, "state"), "stopped")) {
+    if (stopped_ms != 0 && member->key.state == PATRONI_PG_STOPPED) {
         due_ms = stopped_ms + PATRONI_STOPPED_MS;
     } else if (cluster->health->paused) {
         due_ms += PATRONI_STOPPED_MS;
     }
     down_add(cluster, member->name, due_ms,
-             patroni_member_runs(member->value)
+             member->key.state == PATRONI_PG_RUNNING
                  ? "Patroni cluster {Cluster}: the replica {Subject} is down or does not respond."
                  : "Patroni cluster {Cluster}: the replica {Subject} is down.");
 }

@@ -6,7 +6,6 @@
 #include "kv/catalog/instance_view.h"
 #include "kv/util/macros.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
-#include "server/state/patroni/patroni_json.h"
 #include "server/state/primary/primary_check.h"
 #include "server/state/readers/readers.h"
 
@@ -52,7 +51,7 @@ static struct obstacles obstacles_find(const struct patroni_cluster *cluster,
                                        const struct patroni_member_facts *member)
 {
     const bool only_passing = dns_peek_config(cluster->view->dns)->only_passing;
-    const struct primary_endpoint api = primary_api_endpoint(cluster->txn, tie, member->value);
+    const struct primary_endpoint api = primary_api_endpoint(cluster->txn, tie, member->key.text);
     bool follows_patroni = (tie->flags & PRIMARY_DECLARED) == 0;
     struct obstacles found = {SLICE_EMPTY, SLICE_EMPTY};
     struct slice other = SLICE_EMPTY;
@@ -111,9 +110,8 @@ static const struct patroni_member_facts *reader_of(const struct patroni_cluster
         }
     }
     if (count != 1 || slice_equal(found->name, cluster->holder) ||
-        found->contact != PATRONI_RESPONDS || !patroni_member_replicates(found->value) ||
-        patroni_json_truthy(
-            patroni_json_find(patroni_json_find(found->value, "tags"), "noloadbalance"))) {
+        found->contact != PATRONI_RESPONDS || !patroni_report_replicates(&found->key) ||
+        found->key.noloadbalance) {
         return NULL;
     }
     return found;

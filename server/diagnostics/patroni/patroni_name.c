@@ -207,22 +207,22 @@ static void instance_report_check(struct patroni_cluster *cluster, const struct 
         patroni_facts_member(&cluster->facts, instance->tie.member);
 
     /* A member that has moved leaves its instance behind. */
-    if (report == NULL ||
-        (report->value.size > 0 && !instance_is_near(instance, report->node, report->value))) {
+    if (report == NULL || (report->key.text.size > 0 &&
+                           !instance_is_near(instance, report->node, report->key.text))) {
         return;
     }
     const struct slice body =
         check->service_id.size > 0 ? patroni_check_body(check->output) : SLICE_EMPTY;
 
     if (body.size > 0 && check->modify_index > report->body_index) {
-        report->body = body;
+        report->body = patroni_report_parse(body);
         report->body_index = check->modify_index;
     }
     const bool before_key = check->modify_index < report->value_index;
 
     if (!catalog_check_is_critical(check) ||
         (before_key && (instance->of_holder || !check_outlasts_key(cluster, report, check))) ||
-        (report->value.size > 0 && !slice_equal_nocase(check->node, report->node))) {
+        (report->key.text.size > 0 && !slice_equal_nocase(check->node, report->node))) {
         return;
     }
     /* The check of a declared instance may test something other than Patroni. */

@@ -5,50 +5,42 @@
 
 #include "server/diagnostics/patroni/patroni_predict.h"
 
-#include <stdio.h>
-
-#include "server/base/json.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/patroni/patroni.h"
-#include "server/state/patroni/patroni_json.h"
 
 enum {
-    DEFAULT_LAG_BYTES_MAX = 1024 * 1024, /* Patroni's default for maximum_lag_on_failover */
     /* The leader's check, which runs every 5 s, lists a new replica within this time. */
     CONNECT_MS = 8000,
     /* Patroni reads its position before it renews its session, so only a renewal that comes this
      * much after an event shows that the position was read after it. */
     RENEWAL_SLACK_MS = 2000,
     RENEWAL_POLL_MS = 1000, /* Renewals do not notify the index. */
-    SLOT_NAME_BYTES_MAX = 63,
 };
 
 struct member {
     const struct patroni_member_facts *report;
-    struct slice name, tags;
-    struct slice replication_state;
-    uint64_t version, timeline;
-    uint64_t position; /* its WAL position in a leader race, or 0 if that is unknown */
-    int64_t priority;
-    enum patroni_outcome follows;           /* whether it receives the leader's WAL */
+    const struct patroni_report *key;
+    struct slice name;
+    uint64_t position;            /* its WAL position in a leader race, or 0 if that is unknown */
+    enum patroni_outcome follows; /* whether it receives the leader's WAL */
     struct patroni_replication replication; /* It is zero for the leader. */
     bool running;                           /* It runs as a replica, and its REST API responds. */
     bool silent;                            /* Its key says that it runs, but no check does. */
     bool synchronous;                       /* The key "sync" lists it. */
     bool blocked;                           /* It has received WAL that it does not replay. */
-    bool nofailover, nosync, watchdog_failed, old_timeline, lagging;
+    bool nofailover, watchdog_failed, old_timeline, lagging;
 };
 
 struct model {
     const struct patroni_facts *facts;
+    const struct patroni_config *config;
     struct prediction *out;
-    struct member leader; /* Its `report` is NULL if there is none. */
+    struct member leader; /* If there is none, its `report` is NULL and its `key` is zero. */
     struct member *replicas, *end;
     enum patroni_sync_mode mode;
     bool sync_active; /* The key "sync" restricts the leader race. */
-    bool standby_cluster, check_timeline, local_commit, paused;
-    bool read_only, remote_apply;
-    bool endless_conflicts;    /* A query can block a replica's replay for any time. */
+    bool standby_cluster, check_timeline, paused;
+    struct patroni_parameters parameters; /* those of the primary */
     bool requested, scheduled; /* whether the key "failover" has a request, and a time for it */
     struct slice standbys, standby_names, candidate;
     int64_t quorum, lag_bytes_max;
@@ -85,50 +77,18 @@ static void expect_renewal(const struct model *model)
     patroni_expire_at(model->facts->now_ms + RENEWAL_POLL_MS, &model->out->expires_ms);
 }
 
-static struct slice setting(const struct model *model, const char *name)
-{
-    return patroni_json_find(model->facts->config, name);
-}
-
-static bool is_on(const struct model *model, const char *name)
-{
-    return patroni_json_is(setting(model, name), PATRONI_JSON_YES);
-}
-
-/* Returns true if the member is known to run a Patroni before `version`. */
-static bool predates(const struct member *member, uint64_t version)
-{
-    return member->version != 0 && member->version < version;
-}
-
 /* --- members --- */
 
 static struct member member_read(const struct patroni_member_facts *report)
 {
-    struct member member = {
-        .report = report,
-        .name = report->name,
-        .tags = patroni_json_find(report->value, "tags"),
-        .replication_state = patroni_json_find(report->value, "replication_state"),
-        .version = patroni_member_version(report->value),
-        .timeline = patroni_json_number(patroni_json_find(report->value, "timeline")),
-        .position = patroni_json_number(patroni_json_find(report->value, "xlog_location")),
-        .priority = 1,
-        .running = report->contact == PATRONI_RESPONDS && patroni_member_replicates(report->value),
-        .watchdog_failed = patroni_json_truthy(patroni_json_find(report->body, "watchdog_failed"))};
-    const struct slice nofailover = patroni_json_find(member.tags, "nofailover");
-    const struct slice nosync = patroni_json_find(member.tags, "nosync");
-
-    if (!predates(&member, PATRONI_VERSION(3, 2, 0))) {
-        member.priority =
-            patroni_json_integer(patroni_json_find(member.tags, "failover_priority"), 1);
-    }
-    member.nofailover =
-        patroni_json_truthy(nofailover) || (nofailover.size == 0 && member.priority <= 0);
-    member.nosync = patroni_json_truthy(nosync) ||
-                    (nosync.size == 0 &&
-                     patroni_json_integer(patroni_json_find(member.tags, "sync_priority"), 1) <= 0);
-    return member;
+    return (struct member){.report = report,
+                           .key = &report->key,
+                           .name = report->name,
+                           .position = report->key.position,
+                           .running = report->contact == PATRONI_RESPONDS &&
+                                      patroni_report_replicates(&report->key),
+                           .nofailover = report->key.nofailover == TRISTATE_YES,
+                           .watchdog_failed = report->body.watchdog_failed};
 }
 
 /* Returns true if the member's key says that it runs as a replica, and its failed check does not
@@ -140,7 +100,7 @@ static bool member_is_silent(const struct model *model, const struct member *mem
     const struct patroni_member_facts *report = member->report;
     const uint64_t down_ms = patroni_history_of(model->facts->history, member->name).down_ms;
 
-    if (report->contact == PATRONI_RESPONDS || !patroni_member_replicates(report->value)) {
+    if (report->contact == PATRONI_RESPONDS || !patroni_report_replicates(&report->key)) {
         return false;
     }
     if (report->contact == PATRONI_SILENT) {
@@ -162,13 +122,13 @@ static void member_observe(const struct model *model, struct member *member)
     if (member->running) {
         seen = patroni_replay_of(member->report);
         /* Patroni omits the position if it cannot query PostgreSQL, but may still say "running". */
-        seen.down = member->version != 0 && member->position == 0;
-    } else if (member->report->value.size > 0 && !slice_equal(member->name, facts->holder)) {
-        const struct slice state = patroni_json_find(member->report->value, "state");
+        seen.down = member->key->version != 0 && member->position == 0;
+    } else if (member->key->text.size > 0 && !slice_equal(member->name, facts->holder)) {
+        const enum patroni_pg_state state = member->key->state;
 
-        seen.down = !slice_equal(patroni_json_text(state), SLICE_LITERAL("creating replica")) &&
-                    !patroni_json_is(state, "restarting");
-        seen.halted = !patroni_json_is(state, "running stopping stopped");
+        seen.down = state != PATRONI_PG_CLONING && state != PATRONI_PG_RESTARTING;
+        seen.halted = state != PATRONI_PG_RUNNING && state != PATRONI_PG_STOPPING &&
+                      state != PATRONI_PG_STOPPED;
     }
     seen.wall_ms = facts->wall_ms;
     patroni_history_observe(facts->history, member->name, &seen, facts->now_ms);
@@ -199,7 +159,8 @@ static bool replica_is_behind(const struct model *model, const struct member *re
 static bool replica_is_disconnected(const struct model *model, const struct member *replica)
 {
     return replica->replication.disconnected ||
-           (replica->timeline < model->leader.timeline && !replica->replication.confirmed);
+           (replica->key->timeline < model->leader.key->timeline &&
+            !replica->replication.confirmed);
 }
 
 static enum patroni_outcome replica_follows(const struct model *model, const struct member *replica)
@@ -246,9 +207,8 @@ static struct slice replica_find_upstream(const struct model *model, const struc
 
     /* The tags can form a cycle. */
     for (size_t i = 0; i < model->facts->count; i++) {
-        next =
-            replica_find(model, patroni_json_text(patroni_json_find(next->tags, "replicatefrom")));
-        if (next == NULL || next == replica || next->report->value.size == 0 ||
+        next = replica_find(model, next->key->upstream);
+        if (next == NULL || next == replica || next->key->text.size == 0 ||
             ((next->running || next->silent) && replica_follows(model, next) == PATRONI_YES)) {
             break;
         }
@@ -263,7 +223,7 @@ static bool leader_is_suspect(const struct model *model)
     const struct patroni_member_facts *leader = model->leader.report;
 
     return leader->contact != PATRONI_RESPONDS ||
-           (leader->value.size > 0 && !patroni_member_runs(leader->value));
+           (leader->key.text.size > 0 && leader->key.state != PATRONI_PG_RUNNING);
 }
 
 /* Completes a running replica with its place in the WAL. */
@@ -285,7 +245,7 @@ static void replica_evaluate(const struct model *model, struct member *replica)
     if (replica->follows == PATRONI_UNKNOWN) {
         return;
     }
-    replica->old_timeline = replica->timeline < model->leader.timeline;
+    replica->old_timeline = replica->key->timeline < model->leader.key->timeline;
     /* On the leader's timeline, it cannot be ahead of the replicas that still follow. */
     if (!replica->old_timeline && replica->position > model->position) {
         replica->position = model->position;
@@ -295,7 +255,7 @@ static void replica_evaluate(const struct model *model, struct member *replica)
     /* Healthy replicas also stop streaming when the leader dies. With the tag nostream, a replica
      * is meant to read the WAL archive instead. */
     if (!leader_is_suspect(model) &&
-        (replica->replication_state.size == 0 || !replica->replication.nostream)) {
+        (replica->key->replication_name.size == 0 || !replica->key->nostream)) {
         note(model, PREDICT_NOT_REPLICATING, replica);
     }
 }
@@ -303,8 +263,7 @@ static void replica_evaluate(const struct model *model, struct member *replica)
 static enum patroni_outcome replica_streams(const struct member *replica)
 {
     if (replica->follows == PATRONI_YES &&
-        (replica->replication.listed == PATRONI_YES ||
-         patroni_json_is(replica->replication_state, "streaming"))) {
+        (replica->replication.listed == PATRONI_YES || replica->key->streaming)) {
         return PATRONI_YES;
     }
     if (replica->follows == PATRONI_NO && replica->replication.disconnected) {
@@ -314,30 +273,6 @@ static enum patroni_outcome replica_streams(const struct member *replica)
 }
 
 /* --- commits --- */
-
-/* Returns the position of the replica's replication slot in the key "status", or 0. The slot's name
- * follows slot_name_from_member_name in dcs/__init__.py, for names in ASCII. */
-static uint64_t replica_slot_position(const struct model *model, const struct member *replica)
-{
-    char name[SLOT_NAME_BYTES_MAX + sizeof("u0255")];
-    size_t size = 0;
-
-    for (size_t i = 0; i < replica->name.size && size < SLOT_NAME_BYTES_MAX; i++) {
-        const unsigned char c = (unsigned char)slice_lower(replica->name.data[i]);
-
-        if (c == '-' || c == '.' || c == '_') {
-            name[size++] = '_';
-        } else if ((c >= 'a' && c <= 'z') || (c >= '0' && c <= '9')) {
-            name[size++] = (char)c;
-        } else {
-            size += (size_t)snprintf(name + size, sizeof(name) - size, "u%04u", c);
-        }
-    }
-    name[size] = '\0';
-    name[SLOT_NAME_BYTES_MAX] = '\0';
-    return patroni_json_number(
-        patroni_json_find(patroni_json_find(model->facts->status, "slots"), name));
-}
 
 static bool has_renewed_since(const struct member *member, const struct patroni_position *position)
 {
@@ -359,7 +294,7 @@ static bool replica_is_stalled(const struct model *model, const struct member *r
     if (disconnected && replica->report->silent_ms <= model->cycle_ms) {
         return true;
     }
-    const uint64_t slot = replica_slot_position(model, replica);
+    const uint64_t slot = patroni_status_slot(&model->facts->status, replica->name);
 
     for (size_t i = 0; history != NULL && i < PATRONI_HISTORY_POSITIONS; i++) {
         const struct patroni_position *one = &history->positions[i];
@@ -388,9 +323,9 @@ static enum patroni_outcome replica_acknowledges(const struct model *model,
     /* In strict mode, Patroni's releases fall back on "*", which includes a nosync replica. Its
      * main branch does not since commit 1b5cdc88, and only the leader's check tells the two apart.
      */
-    if (replica->nosync && replica->running && model->mode != PATRONI_SYNC_OFF &&
-        model->leader.version >= PATRONI_VERSION(4, 1, 3)) {
-        if (patroni_json_is(replica->replication.sync_state, "async")) {
+    if (replica->key->nosync == TRISTATE_YES && replica->running &&
+        model->mode != PATRONI_SYNC_OFF && model->leader.key->version >= PATRONI_VERSION(4, 1, 3)) {
+        if (replica->replication.sync_state == PATRONI_SENDER_ASYNC) {
             return PATRONI_NO;
         }
         if (listed == PATRONI_UNKNOWN && replica->follows == PATRONI_YES) {
@@ -398,16 +333,16 @@ static enum patroni_outcome replica_acknowledges(const struct model *model,
         }
     }
     /* PostgreSQL ignores a potential standby while one of higher priority is connected. */
-    if (patroni_json_is(replica->replication.sync_state, "potential") ||
-        (listed == PATRONI_NO && replica->replication.cascading && !replica->synchronous)) {
+    if (replica->replication.sync_state == PATRONI_SENDER_POTENTIAL ||
+        (listed == PATRONI_NO && replica->key->cascading && !replica->synchronous)) {
         return PATRONI_NO;
     }
     if (replica->follows == PATRONI_NO && !replica_is_stalled(model, replica)) {
         return PATRONI_MAYBE;
     }
     /* Only the leader's check shows whether a replica in a cascade streams from the leader. */
-    if (replica->follows == PATRONI_YES && replica->replication.cascading &&
-        !replica->synchronous && listed == PATRONI_UNKNOWN) {
+    if (replica->follows == PATRONI_YES && replica->key->cascading && !replica->synchronous &&
+        listed == PATRONI_UNKNOWN) {
         return PATRONI_UNKNOWN;
     }
     if (replica->running) {
@@ -418,7 +353,7 @@ static enum patroni_outcome replica_acknowledges(const struct model *model,
     if (listed == PATRONI_YES && replica->report->contact != PATRONI_SILENT) {
         return PATRONI_YES;
     }
-    if (listed == PATRONI_YES || (listed == PATRONI_UNKNOWN && replica->report->value.size > 0 &&
+    if (listed == PATRONI_YES || (listed == PATRONI_UNKNOWN && replica->key->text.size > 0 &&
                                   replica->report->contact != PATRONI_RESPONDS)) {
         return PATRONI_MAYBE;
     }
@@ -444,14 +379,14 @@ static void require_standbys(const struct model *model, struct slice names, int6
         if (missing == NULL && (acknowledges == PATRONI_NO || acknowledges == PATRONI_MAYBE)) {
             missing = replica;
         }
-        if (acknowledges == PATRONI_YES && replica->blocked && model->remote_apply) {
+        if (acknowledges == PATRONI_YES && replica->blocked && model->parameters.remote_apply) {
             blocked = replica;
             blocked_count++;
         }
     }
     /* A standby such as pg_receivewal is not a member. */
     for (struct slice rows = model->source.senders; patroni_api_next_sender(&rows, &sender);) {
-        counts[PATRONI_YES] += patroni_json_is(sender.sync_state, "sync quorum") &&
+        counts[PATRONI_YES] += sender.sync_state == PATRONI_SENDER_SYNC &&
                                replica_find(model, sender.name) == NULL &&
                                patroni_standbys_match(names, sender.name);
     }
@@ -477,8 +412,7 @@ static void predict_waiting(const struct model *model)
     int64_t needed = -model->quorum;
 
     /* Patroni 3 takes the mode "quorum" for off, but still makes PostgreSQL wait in strict mode. */
-    if (is_on(model, "synchronous_mode_strict") &&
-        patroni_sync_mode(model->facts->config) != PATRONI_SYNC_OFF) {
+    if (model->config->strict == TRISTATE_YES && model->config->sync_mode != PATRONI_SYNC_OFF) {
         require_standbys(model, SLICE_LITERAL("*"), 1, PREDICT_STRICT_MODE);
     }
     if (model->mode == PATRONI_SYNC_OFF) {
@@ -497,35 +431,33 @@ static void predict_waiting(const struct model *model)
 static void predict_commits(const struct model *model)
 {
     const struct patroni_member_facts *leader = model->leader.report;
-    const struct slice value = leader != NULL ? leader->value : SLICE_EMPTY;
-    const struct slice role = patroni_json_find(value, "role");
-    const struct slice state = patroni_json_find(value, "state");
+    const struct patroni_report *key = model->leader.key;
 
     if (model->standby_cluster) {
         note(model, PREDICT_STANDBY_CLUSTER, NULL);
     } else if (model->facts->holder.size == 0) {
         note(model, PREDICT_UNLOCKED, NULL);
-    } else if (leader == NULL || state.size == 0) {
+    } else if (leader == NULL || key->state_name.size == 0) {
         note(model, PREDICT_COMMITS_UNREPORTED, NULL);
-    } else if (!patroni_json_is(state, "running") ||
+    } else if (key->state != PATRONI_PG_RUNNING ||
                (leader->body_index > leader->value_index &&
-                patroni_check_contact(leader->body) == PATRONI_DOWN)) {
+                patroni_body_contact(&leader->body) == PATRONI_DOWN)) {
         /* The holder's check passes whatever the state of its PostgreSQL. */
         note(model, PREDICT_PRIMARY_DOWN, NULL);
-    } else if ((patroni_json_is(role, "promoted") ||
-                (patroni_json_is(role, "replica") && leader->body.size > 0)) &&
-               !patroni_api_is_promoted(leader->body)) {
+    } else if ((key->role == PATRONI_ROLE_PROMOTED ||
+                (key->role == PATRONI_ROLE_REPLICA && leader->body.text.size > 0)) &&
+               leader->body.write_position == 0) {
         /* A holder in a crash loop alternates between these roles. */
         note(model, PREDICT_PROMOTING, NULL);
     } else {
         if (leader->contact != PATRONI_RESPONDS) {
             note(model, PREDICT_PRIMARY_UNREACHABLE, NULL);
         }
-        if (!patroni_json_is(role, "primary master") || model->facts->config.size == 0) {
+        if (key->role != PATRONI_ROLE_PRIMARY || model->config->text.size == 0) {
             note(model, PREDICT_COMMITS_UNREPORTED, NULL);
-        } else if (model->read_only) {
+        } else if (model->parameters.read_only) {
             note(model, PREDICT_READ_ONLY, NULL);
-        } else if (!model->local_commit) {
+        } else if (!model->parameters.local_commit) {
             predict_waiting(model);
         }
         note(model, PREDICT_NO_OBSTACLE, NULL);
@@ -561,8 +493,8 @@ static enum predict_reason race_compare(const struct model *model, const struct 
             continue;
         }
         if (other->position > replica->position ||
-            (other->position == replica->position && other->priority > replica->priority &&
-             (!model->sync_active || voter))) {
+            (other->position == replica->position &&
+             other->key->priority > replica->key->priority && (!model->sync_active || voter))) {
             return PREDICT_OUTRANKED;
         }
         votes += voter;
@@ -582,10 +514,9 @@ static enum predict_reason race_enter(const struct model *model, const struct me
                                       bool requested)
 {
     const struct member *candidate = requested ? replica_find(model, model->candidate) : NULL;
-    const bool switchover =
-        requested && patroni_json_truthy(patroni_json_find(model->facts->failover, "leader"));
+    const bool switchover = requested && model->facts->failover.switchover;
 
-    if (replica->report->value.size == 0) {
+    if (replica->key->text.size == 0) {
         return PREDICT_NO_REPLICA;
     }
     if (replica->nofailover) {
@@ -622,9 +553,9 @@ static void predict_loss(const struct model *model, const struct member *winner)
     if (model->sync_active && unchecked) {
         note(model, PREDICT_SWITCHOVER_IGNORES_SYNC, winner);
     }
-    if (winner->old_timeline && winner->timeline > 0) {
+    if (winner->old_timeline && winner->key->timeline > 0) {
         note(model, PREDICT_DIVERGED, winner);
-    } else if (model->sync_active && !model->local_commit && !unchecked) {
+    } else if (model->sync_active && !model->parameters.local_commit && !unchecked) {
         note(model, PREDICT_SYNCHRONOUS, winner);
     } else if (winner->lagging) {
         note(model, PREDICT_SWITCHOVER_IGNORES_LAG, winner);
@@ -660,9 +591,12 @@ static void predict_delay(const struct model *model, const struct member *winner
 {
     const struct patroni_member_history past =
         patroni_history_of(model->facts->history, winner->name);
+    const struct patroni_parameters parameters =
+        patroni_config_parameters(model->config, PATRONI_ROLE_UNKNOWN, winner->key->version);
 
     note(model, PREDICT_CANDIDATE_REPLAYING, winner);
-    if (model->endless_conflicts && is_lasting(model, past.waiting.seen_ms)) {
+    if (parameters.endless_delay && !parameters.apply_delay &&
+        is_lasting(model, past.waiting.seen_ms)) {
         note(model, PREDICT_REPLAY_BLOCKED, winner);
     }
 }
@@ -702,7 +636,7 @@ static void predict_failover(const struct model *model)
                 predict_delay(model, replica);
             }
             if (replica->follows == PATRONI_UNKNOWN || model->position == 0 ||
-                model->facts->config.size == 0) {
+                model->config->text.size == 0) {
                 note(model, PREDICT_UNREPORTED, replica);
             }
         }
@@ -710,7 +644,7 @@ static void predict_failover(const struct model *model)
     const bool blocked = !model->out->applies[PREDICT_CANDIDATE];
 
     if (blocked && closest == NULL && !model->facts->replicated) {
-        const bool reported = model->leader.report != NULL && model->leader.report->value.size > 0;
+        const bool reported = model->leader.key->text.size > 0;
 
         note(model, reported ? PREDICT_SINGLE_MEMBER : PREDICT_UNREPORTED, NULL);
     } else if (blocked && obstacle == PREDICT_NOFAILOVER && gone != NULL) {
@@ -745,7 +679,7 @@ static void predict_warnings(const struct model *model)
             note(model, PREDICT_MEMBER_DOWN, replica);
         }
     }
-    if (model->mode != PATRONI_SYNC_OFF && model->local_commit) {
+    if (model->mode != PATRONI_SYNC_OFF && model->parameters.local_commit) {
         note(model, PREDICT_LOCAL_COMMIT, NULL);
     }
     if (model->scheduled && model->candidate.size > 0 &&
@@ -765,13 +699,11 @@ static void predict_warnings(const struct model *model)
     if (model->facts->lost.size > 0) {
         note(model, PREDICT_REGISTRATION_LOST, &(struct member){.name = model->facts->lost});
     }
-    if (leader->nofailover && patroni_json_truthy(setting(model, "slots"))) {
+    if (leader->nofailover && model->config->has_slots) {
         note(model, PREDICT_SLOTS_DROPPED, NULL);
     }
-    /* A standby cluster without a host reads only the WAL archive. */
-    if (model->standby_cluster && leader->version >= PATRONI_VERSION(3, 0, 4) &&
-        patroni_json_truthy(patroni_json_find(setting(model, "standby_cluster"), "host")) &&
-        !patroni_json_is(leader->replication_state, "streaming") &&
+    if (model->standby_cluster && leader->key->version >= PATRONI_VERSION(3, 0, 4) &&
+        model->config->has_source_host && !leader->key->streaming &&
         !is_recent(model, patroni_history_of(model->facts->history, leader->name).changed_ms,
                    model->cycle_ms)) {
         note(model, PREDICT_SOURCE_LOST, leader);
@@ -781,7 +713,8 @@ static void predict_warnings(const struct model *model)
 static bool has_member_elsewhere(const struct patroni_facts *facts, struct slice node)
 {
     for (size_t i = 0; i < facts->count; i++) {
-        if (facts->reports[i].value.size > 0 && !slice_equal_nocase(facts->reports[i].node, node)) {
+        if (facts->reports[i].key.text.size > 0 &&
+            !slice_equal_nocase(facts->reports[i].node, node)) {
             return true;
         }
     }
@@ -820,64 +753,41 @@ static void model_read_members(struct model *model)
 static void model_read_settings(struct model *model)
 {
     const struct patroni_facts *facts = model->facts;
+    const struct patroni_config *config = model->config;
+    const uint64_t version = model->leader.key->version;
 
     model->cycle_ms = patroni_cycle_ms(facts);
-    model->paused = is_on(model, "pause");
+    model->paused = config->paused == TRISTATE_YES;
     /* Patroni does not demote the primary of a paused cluster. */
-    model->standby_cluster = patroni_is_standby_cluster(facts->config) &&
-                             !(model->paused && model->leader.report != NULL &&
-                               patroni_member_writes(model->leader.report->value, false));
-    model->mode = patroni_sync_mode(facts->config);
-    if ((model->standby_cluster && !predates(&model->leader, PATRONI_VERSION(3, 1, 0))) ||
+    model->standby_cluster =
+        config->standby == TRISTATE_YES &&
+        !(model->paused && patroni_member_writes(model->leader.key->text, false));
+    model->mode = config->sync_mode;
+    if ((model->standby_cluster && !patroni_predates(version, PATRONI_VERSION(3, 1, 0))) ||
         (model->mode == PATRONI_SYNC_QUORUM &&
-         predates(&model->leader, PATRONI_VERSION(4, 0, 0)))) {
+         patroni_predates(version, PATRONI_VERSION(4, 0, 0)))) {
         model->mode = PATRONI_SYNC_OFF;
     }
-    model->sync_active = model->mode != PATRONI_SYNC_OFF &&
-                         patroni_json_truthy(patroni_json_find(facts->sync, "leader"));
-    model->quorum = patroni_json_integer(patroni_json_find(facts->sync, "quorum"), 0);
-    model->check_timeline = is_on(model, "check_timeline") && !model->standby_cluster;
-    model->lag_bytes_max =
-        patroni_json_integer(setting(model, "maximum_lag_on_failover"),
-                             facts->config.size > 0 ? DEFAULT_LAG_BYTES_MAX : INT64_MAX);
-    model->position = patroni_json_number(patroni_json_find(facts->status, "optime"));
-    model->requested = model->candidate.size > 0 ||
-                       patroni_json_truthy(patroni_json_find(facts->failover, "leader"));
-    model->scheduled = patroni_json_find(facts->failover, "scheduled_at").size > 0;
-}
-
-/* Reads the `parameters` of PostgreSQL in the dynamic configuration. */
-static void model_read_parameters(struct model *model, struct slice parameters)
-{
-    const struct slice commit = patroni_json_get_nocase(parameters, "synchronous_commit");
-    const struct slice recovery = patroni_json_find(setting(model, "postgresql"), "recovery_conf");
-
-    model->local_commit = patroni_json_is(commit, PATRONI_JSON_NO " local");
-    model->remote_apply = patroni_json_is(commit, "remote_apply");
-    model->read_only = patroni_json_is(
-        patroni_json_get_nocase(parameters, "default_transaction_read_only"), PATRONI_JSON_YES);
-    model->endless_conflicts =
-        patroni_json_is(patroni_json_get_nocase(parameters, "max_standby_streaming_delay"), "-1") &&
-        patroni_json_find(recovery, "recovery_min_apply_delay").size == 0;
-}
-
-/* Returns the text of a JSON string. If it has escape sequences, the text borrows from `*owner`,
- * which the caller releases. Patroni escapes quotes, and all characters that are not ASCII. */
-static struct slice decode(struct slice value, json_t **owner)
-{
-    if (value.size == 0 || memchr(value.data, '\\', value.size) == NULL) {
-        return patroni_json_text(value);
-    }
-    *owner = json_loadb(value.data, value.size, JSON_DECODE_ANY, NULL);
-    return json_slice(*owner);
+    model->sync_active = model->mode != PATRONI_SYNC_OFF && facts->sync.active;
+    model->quorum = facts->sync.quorum;
+    model->check_timeline = config->check_timeline == TRISTATE_YES && !model->standby_cluster;
+    model->lag_bytes_max = config->text.size > 0 ? config->lag_bytes_max : INT64_MAX;
+    model->position = facts->status.position;
+    model->requested = model->candidate.size > 0 || facts->failover.switchover;
+    model->scheduled = facts->failover.scheduled_at.size > 0;
 }
 
 void patroni_predict(const struct patroni_facts *facts, struct prediction *out)
 {
+    static const struct patroni_report no_key;
     struct member replicas[PATRONI_MEMBERS_MAX];
-    struct model model = {.facts = facts, .out = out, .replicas = replicas, .end = replicas};
-    const struct slice parameters = patroni_json_find(setting(&model, "postgresql"), "parameters");
-    json_t *standbys = NULL, *names = NULL, *candidate = NULL;
+    struct model model = {.facts = facts,
+                          .config = &facts->config,
+                          .out = out,
+                          .leader = {.key = &no_key},
+                          .replicas = replicas,
+                          .end = replicas};
+    struct buffer standbys = {0}, names = {0}, candidate = {0};
 
     *out = (struct prediction){0};
     if (facts->outdated) {
@@ -892,11 +802,11 @@ void patroni_predict(const struct patroni_facts *facts, struct prediction *out)
         note(&model, PREDICT_MALFORMED, NULL);
     }
     model.source = patroni_source_of(facts);
-    model.standbys = decode(patroni_json_find(facts->sync, "sync_standby"), &standbys);
-    model.candidate = decode(patroni_json_find(facts->failover, "member"), &candidate);
-    model.standby_names =
-        decode(patroni_json_get_nocase(parameters, "synchronous_standby_names"), &names);
-    model_read_parameters(&model, parameters);
+    model.parameters =
+        patroni_config_parameters(model.config, PATRONI_ROLE_UNKNOWN, patroni_facts_version(facts));
+    model.standbys = patroni_unescape(facts->sync.standbys_escaped, &standbys);
+    model.candidate = patroni_unescape(facts->failover.candidate_escaped, &candidate);
+    model.standby_names = patroni_unescape(model.parameters.standby_names_escaped, &names);
     model_read_members(&model);
     if (!out->applies[PREDICT_MALFORMED] && !out->applies[PREDICT_DUPLICATE_MEMBER]) {
         model_read_settings(&model);
@@ -911,7 +821,7 @@ void patroni_predict(const struct patroni_facts *facts, struct prediction *out)
         predict_failover(&model);
         predict_warnings(&model);
     }
-    json_decref(standbys);
-    json_decref(names);
-    json_decref(candidate);
+    buffer_deinit(&standbys);
+    buffer_deinit(&names);
+    buffer_deinit(&candidate);
 }

@@ -73,7 +73,7 @@ static const char *explain(struct patroni_cluster *cluster, struct slice member)
     const struct patroni_member_facts *report = patroni_facts_member(&cluster->facts, member);
 
     /* The check of a replica that has just started can pass before its key says that it runs. */
-    if (report != NULL && report->value.size > 0 && !patroni_member_replicates(report->value)) {
+    if (report != NULL && report->key.text.size > 0 && !patroni_report_replicates(&report->key)) {
         return NULL;
     }
     if (replica.nostream && replica.reason == READERS_REASON_NONE) {
@@ -192,12 +192,10 @@ static void cluster_report_list(struct patroni_cluster *cluster, struct slice li
 
 void patroni_readers_evaluate(struct patroni_cluster *cluster)
 {
-    uint64_t limit_ms;
-
     if (cluster->facts.hidden || cluster->facts.outdated) {
         return;
     }
-    if (!patroni_lag_limit(cluster->facts.config, &limit_ms)) {
+    if (cluster->facts.config.replica_lag_invalid) {
         cluster->prediction.applies[PREDICT_INVALID_REPLICA_LAG] = true;
         cluster->prediction.member[PREDICT_INVALID_REPLICA_LAG] = SLICE_EMPTY;
     }

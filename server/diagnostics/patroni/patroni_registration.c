@@ -88,7 +88,7 @@ void patroni_registration_check(struct patroni_cluster *cluster)
         struct patroni_registration *registration = &cluster->registrations[i];
         /* Patroni registers only in these states. */
         const bool runs =
-            patroni_member_leads(report->value) || patroni_member_replicates(report->value);
+            patroni_report_leads(&report->key) || patroni_report_replicates(&report->key);
         const bool missing = member_is_missing(cluster, i);
 
         registration->lost =

@@ -216,11 +216,6 @@ bool patroni_predates(uint64_t version, uint64_t release)
     return version != 0 && version < release;
 }
 
-uint64_t patroni_member_version(struct slice value)
-{
-    return patroni_version_parse(patroni_json_find(value, "version"));
-}
-
 struct slice patroni_member_address(struct slice value)
 {
     return url_address(member_text(value, "conn_url"));

@@ -76,8 +76,6 @@ bool patroni_member_is_standby_leader(struct slice value);
 uint64_t patroni_version_parse(struct slice version);
 /* Returns true if `version` is known, and is before `release`. */
 bool patroni_predates(uint64_t version, uint64_t release);
-/* Returns the PATRONI_VERSION in `value`, the JSON in a member key, or 0 if it has none. */
-uint64_t patroni_member_version(struct slice value);
 /* Returns the HOST or HOST:PORT of the conn_url in `value`, or an empty slice. */
 struct slice patroni_member_address(struct slice value);
 /* Returns true if `value`, the JSON in a member key or in the "config" key, turns on "pause". */

@@ -248,13 +248,20 @@ bool patroni_standbys_match(struct slice standbys, struct slice name)
     return false;
 }
 
-struct slice patroni_api_senders(struct slice body, uint64_t *position)
+uint64_t patroni_senders_position(const struct patroni_report *body)
 {
-    const bool standby = patroni_json_is(patroni_json_find(body, "role"), "standby_leader");
+    return body->role == PATRONI_ROLE_STANDBY_LEADER ? body->replay.received : body->write_position;
+}
 
-    *position = patroni_json_number(patroni_json_find(patroni_json_find(body, "xlog"),
-                                                      standby ? "received_location" : "location"));
-    return patroni_json_find(body, "replication");
+static enum patroni_sync_state sync_state_of(struct slice value)
+{
+    if (patroni_json_is(value, "sync quorum")) {
+        return PATRONI_SENDER_SYNC;
+    }
+    if (patroni_json_is(value, "potential")) {
+        return PATRONI_SENDER_POTENTIAL;
+    }
+    return patroni_json_is(value, "async") ? PATRONI_SENDER_ASYNC : PATRONI_SENDER_UNKNOWN;
 }
 
 bool patroni_api_next_sender(struct slice *rows, struct patroni_sender *sender)
@@ -264,7 +271,7 @@ bool patroni_api_next_sender(struct slice *rows, struct patroni_sender *sender)
             sender->name = patroni_json_text(patroni_json_find(row, "application_name"));
             sender->garbled = sender->name.size == 0 || search(sender->name, "?") != NULL ||
                               sender->name.size >= APPLICATION_NAME_BYTES_MAX;
-            sender->sync_state = patroni_json_find(row, "sync_state");
+            sender->sync_state = sync_state_of(patroni_json_find(row, "sync_state"));
             return true;
         }
     }
@@ -285,13 +292,9 @@ struct slice patroni_check_body(struct slice output)
     return valid ? body : SLICE_EMPTY;
 }
 
-struct patroni_replay patroni_api_replay(struct slice body)
+static struct patroni_report check_report(struct slice output)
 {
-    const struct slice xlog = patroni_json_find(body, "xlog");
-
-    return (struct patroni_replay){
-        .received = patroni_json_number(patroni_json_find(xlog, "received_location")),
-        .replayed = patroni_json_number(patroni_json_find(xlog, "replayed_location"))};
+    return patroni_report_parse(patroni_check_body(output));
 }
 
 uint64_t patroni_replay_backlog(struct patroni_replay replay)
@@ -315,17 +318,17 @@ bool patroni_replay_is_due(struct patroni_replay replay)
 
 bool patroni_check_is_blocked(struct slice earlier, struct slice later, bool was_blocked)
 {
-    const struct patroni_replay before = patroni_api_replay(patroni_check_body(earlier));
+    const struct patroni_replay before = check_report(earlier).replay;
 
     return (was_blocked || patroni_replay_is_due(before)) &&
-           patroni_api_replay(patroni_check_body(later)).replayed == before.replayed;
+           check_report(later).replay.replayed == before.replayed;
 }
 
 bool patroni_check_is_late(struct slice output, uint64_t now_ms, struct patroni_replay_goal *goal)
 {
     /* Patroni's check runs every 5 s, and its next run must count even if it is a little early. */
     enum { LATE_MS = 4500 };
-    const struct patroni_replay replay = patroni_api_replay(patroni_check_body(output));
+    const struct patroni_replay replay = check_report(output).replay;
 
     if (patroni_replay_backlog(replay) == 0) {
         *goal = (struct patroni_replay_goal){0};
@@ -343,19 +346,23 @@ bool patroni_check_is_late(struct slice output, uint64_t now_ms, struct patroni_
 
 bool patroni_check_delays_nobody(struct slice output)
 {
-    const struct slice body = patroni_check_body(output);
+    const struct patroni_report body = check_report(output);
 
-    return patroni_json_truthy(patroni_json_find(patroni_json_find(body, "tags"), "nofailover")) &&
-           !patroni_json_truthy(patroni_json_find(body, "sync_standby")) &&
-           !patroni_json_truthy(patroni_json_find(body, "quorum_standby"));
+    return body.nofailover == TRISTATE_YES && !body.synchronous;
+}
+
+enum patroni_contact patroni_body_contact(const struct patroni_report *body)
+{
+    return body->text.size == 0 || body->state == PATRONI_PG_RUNNING ? PATRONI_RESPONDS
+                                                                     : PATRONI_DOWN;
 }
 
 enum patroni_contact patroni_check_contact(struct slice output)
 {
-    const struct slice state = patroni_json_find(patroni_check_body(output), "state");
+    const struct patroni_report body = check_report(output);
 
-    if (state.size > 0) {
-        return patroni_json_is(state, "running") ? PATRONI_RESPONDS : PATRONI_DOWN;
+    if (body.text.size > 0) {
+        return patroni_body_contact(&body);
     }
     if (search(output, "deadline exceeded") != NULL || search(output, "i/o timeout") != NULL ||
         search(output, "no route to host") != NULL) {
@@ -366,35 +373,34 @@ enum patroni_contact patroni_check_contact(struct slice output)
 
 uint64_t patroni_check_digest(struct slice output, bool with_backlog)
 {
-    const struct slice body = patroni_check_body(output);
+    const struct patroni_report body = check_report(output);
     const struct patroni_identity member = patroni_api_identity(output);
     uint64_t digest = hash_slice(hash_slice(HASH_INITIAL, member.scope), member.name);
     struct patroni_sender sender;
-    uint64_t position;
 
     /* The agent has replaced the response of another member with that member's identity. */
-    if (body.size == 0 && member.scope.size > 0) {
+    if (body.text.size == 0 && member.scope.size > 0) {
         return digest;
     }
     /* The first failure of a replica's check may be a reset connection, which proves nothing. */
-    if (body.size == 0) {
+    if (body.text.size == 0) {
         return search(output, "/replica\"") != NULL ? patroni_check_contact(output) : 0;
     }
-    struct slice rows = patroni_api_senders(body, &position);
+    const uint64_t position = patroni_senders_position(&body);
+    struct slice rows = body.senders;
 
-    digest = hash_slice_nocase(digest, patroni_json_find(body, "state"));
-    digest = hash_slice_nocase(digest, patroni_json_find(body, "role"));
-    digest = hash_step(digest, patroni_json_truthy(patroni_json_find(body, "watchdog_failed")));
+    digest = hash_slice_nocase(digest, body.state_name);
+    digest = hash_slice_nocase(digest, body.role_name);
+    digest = hash_step(digest, body.watchdog_failed);
     digest = hash_step(digest, position > 0);
     /* The digest changes whenever the backlog doubles or halves. */
-    for (uint64_t backlog = patroni_replay_backlog(patroni_api_replay(body));
+    for (uint64_t backlog = patroni_replay_backlog(body.replay);
          with_backlog && backlog >= BACKLOG_BYTES_MIN; backlog /= 2) {
         digest = hash_step(digest, 1);
     }
     /* A sum does not depend on the order of the rows. */
     while (position > 0 && patroni_api_next_sender(&rows, &sender)) {
-        digest +=
-            hash_slice_nocase(hash_slice_nocase(HASH_INITIAL, sender.sync_state), sender.name);
+        digest += hash_slice_nocase(hash_step(HASH_INITIAL, sender.sync_state), sender.name);
     }
     return digest;
 }

@@ -72,20 +72,24 @@ struct patroni_leadership {
 enum patroni_match patroni_api_report(bool passed, struct slice body, struct slice leader_key,
                                       struct slice member, struct patroni_leadership *out);
 
+enum patroni_sync_state {
+    PATRONI_SENDER_UNKNOWN,
+    PATRONI_SENDER_ASYNC,
+    PATRONI_SENDER_POTENTIAL,
+    PATRONI_SENDER_SYNC, /* "sync" or "quorum" */
+};
 /* A row of pg_stat_replication for a standby that is streaming. */
 struct patroni_sender {
     struct slice name;
-    struct slice sync_state; /* a JSON value */
+    enum patroni_sync_state sync_state;
     bool garbled; /* PostgreSQL may have cut off the name, or replaced characters in it. */
 };
-/* Returns the rows of pg_stat_replication in the body of a primary or a standby leader, and sets
- * `*position` to its WAL position. For any other body, the position is 0. */
-struct slice patroni_api_senders(struct slice body, uint64_t *position);
+/* Returns the WAL position of a primary or a standby leader at the time of body->senders. For any
+ * other member, it returns 0. */
+uint64_t patroni_senders_position(const struct patroni_report *body);
 /* Takes the next standby that is streaming from `*rows`. Returns false if there is none. */
 bool patroni_api_next_sender(struct slice *rows, struct patroni_sender *sender);
 
-/* Reads the positions in the body of a replica. */
-struct patroni_replay patroni_api_replay(struct slice body);
 /* Returns the bytes that have been received, but not replayed. */
 uint64_t patroni_replay_backlog(struct patroni_replay replay);
 /* Returns true if a complete WAL record has been received, but not replayed. A small backlog that
@@ -112,6 +116,8 @@ enum patroni_contact {
 };
 /* Returns Patroni's complete response in the `output` of an HTTP check, or an empty slice. */
 struct slice patroni_check_body(struct slice output);
+/* Returns what a member's response shows about it. */
+enum patroni_contact patroni_body_contact(const struct patroni_report *body);
 /* Returns what the `output` of a failed check shows about a member. A check also fails for a
  * healthy member, for example with the tag noloadbalance or an untrusted certificate. */
 enum patroni_contact patroni_check_contact(struct slice output);

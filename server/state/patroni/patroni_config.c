@@ -180,6 +180,11 @@ struct patroni_config patroni_config_parse(struct slice text)
     return config;
 }
 
+bool patroni_config_is_synchronous(const struct patroni_config *config)
+{
+    return config->sync_mode == PATRONI_SYNC_ON || config->sync_mode == PATRONI_SYNC_QUORUM;
+}
+
 static const char *config_rejected(const struct patroni_config *config, uint64_t version)
 {
     if (config->rejected == NULL && patroni_predates(version, PATRONI_VERSION(4, 0, 0))) {

@@ -40,6 +40,9 @@ struct patroni_config {
 };
 struct patroni_config patroni_config_parse(struct slice text);
 
+/* Returns true if synchronous_mode is known to be on or quorum. */
+bool patroni_config_is_synchronous(const struct patroni_config *config);
+
 /* In the following functions, `version` is the PATRONI_VERSION of the member concerned. 0 stands
  * for the latest release. */
 

@@ -417,21 +417,6 @@ bool patroni_json_whole(struct slice value, int64_t *out)
     return true;
 }
 
-int64_t patroni_json_integer(struct slice value, int64_t otherwise)
-{
-    if (slice_starts_with(value, SLICE_LITERAL("\""))) {
-        value = patroni_json_text(value);
-    }
-    const int64_t sign = take(&value, '-') ? -1 : 1;
-    const uint64_t number = patroni_json_number(value);
-
-    if (number == 0 && !patroni_json_is(value, "0 0.0")) {
-        return otherwise;
-    }
-    /* The limit leaves room for the caller's arithmetic. */
-    return sign * (number < INT64_MAX / 2 ? (int64_t)number : INT64_MAX / 2);
-}
-
 double patroni_json_milliseconds(struct slice value)
 {
     static const struct {

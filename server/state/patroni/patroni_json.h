@@ -64,8 +64,6 @@ uint64_t patroni_json_number(struct slice value);
 /* Sets `*out` to the whole part of a number, or of a string with a decimal integer. Returns false
  * and leaves it alone for anything else. The result's magnitude is at most INT64_MAX / 4. */
 bool patroni_json_whole(struct slice value, int64_t *out);
-/* Like patroni_json_number, but accepts a minus sign, and returns `otherwise` on an error. */
-int64_t patroni_json_integer(struct slice value, int64_t otherwise);
 /* Returns the milliseconds in a PostgreSQL parameter such as 5000, "5s" or "0.5 min". Returns 0 for
  * a missing or invalid value. Use it only for diagnostics. */
 double patroni_json_milliseconds(struct slice value);

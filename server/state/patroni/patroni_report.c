@@ -195,6 +195,14 @@ struct patroni_report patroni_report_parse(struct slice text)
     return report;
 }
 
+struct slice patroni_head(struct slice text)
+{
+    enum { HEAD_BYTES = 4096 };
+
+    text.size = min_u64(text.size, HEAD_BYTES);
+    return text;
+}
+
 bool patroni_report_leads(const struct patroni_report *report)
 {
     return report->state == PATRONI_PG_RUNNING &&

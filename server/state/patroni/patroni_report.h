@@ -7,10 +7,6 @@
 
 #include "server/state/patroni/patroni.h"
 
-/* A member key has its addresses, state, role and version within this many bytes, and the key
- * "status" its position. A rule that needs nothing else can cut the text there. */
-enum { PATRONI_HEAD_BYTES = 4096 };
-
 enum patroni_role {
     PATRONI_ROLE_UNKNOWN, /* It is missing or unclear. */
     PATRONI_ROLE_REPLICA,
@@ -76,6 +72,10 @@ struct patroni_report {
     bool synchronous; /* It is a synchronous standby, or one of a quorum. */
 };
 struct patroni_report patroni_report_parse(struct slice text);
+
+/* Returns the start of a key's value, which bounds the work of parsing it. That has the addresses,
+ * state, role and version in a member key, and the position in the key "status". */
+struct slice patroni_head(struct slice text);
 
 /* Returns true if the member runs as a primary or as a standby leader. */
 bool patroni_report_leads(const struct patroni_report *report);

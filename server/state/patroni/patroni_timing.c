@@ -62,8 +62,7 @@ static uint64_t holder_version(struct store_txn *txn, struct slice prefix)
         !patroni_find(txn, prefix, PATRONI_MEMBERS, leader.value, &member)) {
         return 0;
     }
-    member.value.size = min_u64(member.value.size, PATRONI_HEAD_BYTES);
-    return patroni_report_parse(member.value).version;
+    return patroni_report_parse(patroni_head(member.value)).version;
 }
 
 struct patroni_timing patroni_timing_find(struct store_txn *txn, struct slice leader_key)

@@ -156,13 +156,13 @@ static void primary_step(void)
 static struct patroni_member_facts report_of(const char *name, const struct replica *replica)
 {
     struct patroni_member_facts report = {.name = slice_from_text(name),
-                                          .value = SLICE_EMPTY,
-                                          .body = slice_from_text(replica->body),
+                                          .body =
+                                              patroni_report_parse(slice_from_text(replica->body)),
                                           .body_index = replica->body_index,
                                           .serves = !replica->fails_check};
 
     if (!replica->keyless) {
-        report.value = slice_from_text(replica->value);
+        report.key = patroni_report_parse(slice_from_text(replica->value));
         report.value_index = replica->value_index;
     }
     return report;
@@ -175,19 +175,20 @@ static void evaluate(void)
     uint64_t expires_ms = 0;
 
     (void)snprintf(config, sizeof(config), "{\"proconsul\":{\"max_replica_lag\":%s}}", scene.limit);
-    const struct patroni_facts facts = {.config = slice_from_text(config),
-                                        .status = slice_from_text(scene.status),
-                                        .holder = slice_from_text(scene.holder),
-                                        .history = &scene.history,
-                                        .now_ms = UINT64_C(1000) * scene.second,
-                                        .count = 3U + scene.has_d,
-                                        .reports = {{.name = SLICE_LITERAL("a"),
-                                                     .value = slice_from_text(scene.primary),
-                                                     .body = slice_from_text(scene.senders),
-                                                     .body_index = scene.senders_index},
-                                                    report_of("b", &scene.b),
-                                                    report_of("c", &scene.c),
-                                                    report_of("d", &scene.d)}};
+    const struct patroni_facts facts = {
+        .config = patroni_config_parse(slice_from_text(config)),
+        .status = patroni_status_parse(slice_from_text(scene.status)),
+        .holder = slice_from_text(scene.holder),
+        .history = &scene.history,
+        .now_ms = UINT64_C(1000) * scene.second,
+        .count = 3U + scene.has_d,
+        .reports = {{.name = SLICE_LITERAL("a"),
+                     .key = patroni_report_parse(slice_from_text(scene.primary)),
+                     .body = patroni_report_parse(slice_from_text(scene.senders)),
+                     .body_index = scene.senders_index},
+                    report_of("b", &scene.b),
+                    report_of("c", &scene.c),
+                    report_of("d", &scene.d)}};
 
     patroni_lag_evaluate(&(struct patroni_lag_input){.facts = &facts,
                                                      .history = &scene.lag,
@@ -793,13 +794,13 @@ static void the_limit_is_read_as_an_operator_would_write_it(void **state)
     (void)state;
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         char config[TEXT_BYTES];
-        uint64_t ms;
 
         (void)snprintf(config, sizeof(config), "{\"proconsul\":{\"max_replica_lag\":%s}}",
                        cases[i].value);
-        if (patroni_lag_limit(slice_from_text(config), &ms) != cases[i].valid ||
-            ms != cases[i].ms) {
-            fail_msg("%s gives %" PRIu64 " ms", cases[i].value, ms);
+        const struct patroni_config parsed = patroni_config_parse(slice_from_text(config));
+
+        if (parsed.replica_lag_invalid == cases[i].valid || parsed.replica_lag_ms != cases[i].ms) {
+            fail_msg("%s gives %" PRIu64 " ms", cases[i].value, parsed.replica_lag_ms);
         }
     }
 }

@@ -42,16 +42,17 @@ static void scene_open(struct scene *scene, const char *config)
 {
     *scene = (struct scene){0};
     scene->facts = (struct patroni_facts){
-        .config = json(scene, "%s", config),
-        .sync = json(scene, "{'leader':'a','sync_standby':'b'}"),
-        .status = json(scene, "{'optime':9000}"),
+        .config = patroni_config_parse(json(scene, "%s", config)),
+        .sync = patroni_sync_parse(json(scene, "{'leader':'a','sync_standby':'b'}")),
+        .status = patroni_status_parse(json(scene, "{'optime':9000}")),
         .holder = SLICE_LITERAL("a"),
         .history = &scene->history,
         .now_ms = 1,
         .count = 2,
         .reports = {{.name = SLICE_LITERAL("a")}, {.name = SLICE_LITERAL("b")}}};
-    scene->facts.reports[0].value = json(scene, "{'role':'primary'," RUNNING "}");
-    scene->facts.reports[1].value = json(scene, REPLICA "}");
+    scene->facts.reports[0].key =
+        patroni_report_parse(json(scene, "{'role':'primary'," RUNNING "}"));
+    scene->facts.reports[1].key = patroni_report_parse(json(scene, REPLICA "}"));
 }
 
 /* Returns the reasons that apply after this many seconds. */
@@ -65,8 +66,8 @@ static const bool *after(struct scene *scene, unsigned seconds)
 /* Lets the check of "b" report its positions 5 s later, and returns the reasons that apply. */
 static const bool *check(struct scene *scene, unsigned received, unsigned replayed)
 {
-    scene->facts.reports[1].body =
-        json(scene, "{'xlog':{'received_location':%u,'replayed_location':%u}}", received, replayed);
+    scene->facts.reports[1].body = patroni_report_parse(json(
+        scene, "{'xlog':{'received_location':%u,'replayed_location':%u}}", received, replayed));
     scene->facts.reports[1].body_index = ++scene->index;
     return after(scene, 5);
 }
@@ -95,8 +96,8 @@ static void the_member_key_shows_blocked_replay_without_a_check(void **state)
     (void)state;
     scene_open(&scene, REMOTE_APPLY);
     for (unsigned i = 0; i < 2; i++) {
-        scene.facts.reports[1].value =
-            json(&scene, REPLICA ",'receive_lsn':%u,'replay_lsn':8000}", 9000 + i);
+        scene.facts.reports[1].key = patroni_report_parse(
+            json(&scene, REPLICA ",'receive_lsn':%u,'replay_lsn':8000}", 9000 + i));
         scene.facts.reports[1].value_index++;
         assert_int_equal(after(&scene, 10)[PREDICT_REMOTE_APPLY], i == 1);
     }
@@ -144,7 +145,8 @@ static bool stays_down(struct scene *scene, const char *state, unsigned seconds)
 {
     scene->facts.count = 3;
     scene->facts.reports[2].name = SLICE_LITERAL("c");
-    scene->facts.reports[2].value = json(scene, "{'role':'replica','state':'%s'}", state);
+    scene->facts.reports[2].key =
+        patroni_report_parse(json(scene, "{'role':'replica','state':'%s'}", state));
     after(scene, 0);
     return after(scene, seconds)[PREDICT_MEMBER_DOWN];
 }
@@ -165,10 +167,10 @@ static void a_member_that_stays_down_is_reported_but_no_restart_or_base_backup(v
     assert_true(stays_down(&scene, "starting", 1));
     assert_true(scene.prediction.applies[PREDICT_CANDIDATE]);
     /* With a full disk, Patroni 4 reports this in between, without a position. */
-    scene.facts.reports[2].value =
-        json(&scene, "{'role':'replica','state':'running','version':'4.0.7'}");
+    scene.facts.reports[2].key = patroni_report_parse(
+        json(&scene, "{'role':'replica','state':'running','version':'4.0.7'}"));
     assert_true(after(&scene, 1)[PREDICT_MEMBER_DOWN]);
-    scene.facts.reports[2].value = SLICE_EMPTY;
+    scene.facts.reports[2].key = patroni_report_parse(SLICE_EMPTY);
     assert_false(after(&scene, 0)[PREDICT_MEMBER_DOWN]);
 }
 
@@ -189,14 +191,15 @@ static void a_nosync_replica_satisfies_strict_mode_only_if_postgresql_waits_for_
         struct patroni_member_facts *reports = scene.facts.reports;
 
         scene_open(&scene, "{'synchronous_mode':true,'synchronous_mode_strict':true}");
-        scene.facts.sync = json(&scene, "{'leader':'a'}");
-        reports[0].value =
-            json(&scene, "{'role':'primary','version':'%s'," RUNNING "}", cases[i].version);
-        reports[0].body = json(&scene,
-                               "{'xlog':{'location':9000},'replication':[{'application_name':'b',"
-                               "'state':'streaming','sync_state':'%s'}]}",
-                               cases[i].sync_state);
-        reports[1].value = json(&scene, REPLICA ",'tags':{'nosync':true}}");
+        scene.facts.sync = patroni_sync_parse(json(&scene, "{'leader':'a'}"));
+        reports[0].key = patroni_report_parse(
+            json(&scene, "{'role':'primary','version':'%s'," RUNNING "}", cases[i].version));
+        reports[0].body = patroni_report_parse(
+            json(&scene,
+                 "{'xlog':{'location':9000},'replication':[{'application_name':'b',"
+                 "'state':'streaming','sync_state':'%s'}]}",
+                 cases[i].sync_state));
+        reports[1].key = patroni_report_parse(json(&scene, REPLICA ",'tags':{'nosync':true}}"));
         assert_int_equal(after(&scene, 0)[PREDICT_STRICT_MODE], cases[i].waits);
     }
 }
@@ -204,11 +207,12 @@ static void a_nosync_replica_satisfies_strict_mode_only_if_postgresql_waits_for_
 /* Lets the primary write the key "status" at the current time. */
 static void primary_reports(struct scene *scene, unsigned position, const char *slots)
 {
-    scene->facts.status = json(scene, "{'optime':%u,'slots':{%s}}", position, slots);
-    patroni_history_add_status(
-        &scene->history,
-        &(struct kv_entry){.value = scene->facts.status, .modify_index = ++scene->index},
-        scene->facts.now_ms);
+    const struct slice status = json(scene, "{'optime':%u,'slots':{%s}}", position, slots);
+
+    scene->facts.status = patroni_status_parse(status);
+    patroni_history_add_status(&scene->history,
+                               &(struct kv_entry){.value = status, .modify_index = ++scene->index},
+                               scene->facts.now_ms);
 }
 
 static void a_standby_is_stalled_only_if_it_was_reported_behind(void **state)
@@ -234,7 +238,7 @@ static void a_standby_is_stalled_only_if_it_was_reported_behind(void **state)
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         scene_open(&scene, "{'synchronous_mode':true}");
         scene.facts.reports[1].name = SLICE_LITERAL("B-1+");
-        scene.facts.sync = json(&scene, "{'leader':'a','sync_standby':'B-1+'}");
+        scene.facts.sync = patroni_sync_parse(json(&scene, "{'leader':'a','sync_standby':'B-1+'}"));
         primary_reports(&scene, 9500, cases[i].slots);
         scene.facts.reports[1].renewed_ms = 1 + 1000 * (uint64_t)cases[i].standby_renews_after_s;
         assert_false(after(&scene, 10)[PREDICT_STANDBY_LOST]);
@@ -259,12 +263,14 @@ static void an_old_report_of_a_disconnection_needs_the_primarys_check(void **sta
 
     (void)state;
     scene_open(&scene, "{'synchronous_mode':true}");
-    scene.facts.reports[1].value = json(&scene, "{'role':'replica','version':'4.0.7'," RUNNING "}");
+    scene.facts.reports[1].key =
+        patroni_report_parse(json(&scene, "{'role':'replica','version':'4.0.7'," RUNNING "}"));
     assert_true(after(&scene, 0)[PREDICT_STANDBY_LOST]);
     scene.facts.reports[1].silent_ms = 20000;
     assert_false(after(&scene, 20)[PREDICT_STANDBY_LOST]);
     assert_true(scene.prediction.applies[PREDICT_STANDBY_UNREACHABLE]);
-    scene.facts.reports[0].body = json(&scene, "{'xlog':{'location':9000},'replication':[]}");
+    scene.facts.reports[0].body =
+        patroni_report_parse(json(&scene, "{'xlog':{'location':9000},'replication':[]}"));
     assert_true(after(&scene, 0)[PREDICT_STANDBY_LOST]);
 }
 
@@ -283,8 +289,8 @@ static void the_standbys_are_not_blamed_while_the_primary_does_not_respond(void 
     (void)state;
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         scene_open(&scene, cases[i].config);
-        scene.facts.reports[1].value =
-            json(&scene, "{'role':'replica','version':'4.0.7'," RUNNING "}");
+        scene.facts.reports[1].key =
+            patroni_report_parse(json(&scene, "{'role':'replica','version':'4.0.7'," RUNNING "}"));
         assert_true(after(&scene, 0)[cases[i].reason]);
         assert_false(scene.prediction.applies[PREDICT_REPLICATION_LOST]);
         scene.facts.reports[0].contact = PATRONI_SILENT;
@@ -300,8 +306,9 @@ static void an_old_report_of_a_disconnection_counts_for_nothing_after_an_electio
 
     (void)state;
     scene_open(&scene, "{'synchronous_mode':true,'maximum_lag_on_failover':100}");
-    scene.facts.status = json(&scene, "{'optime':9900}");
-    scene.facts.reports[1].value = json(&scene, "{'role':'replica','version':'4.0.7'," RUNNING "}");
+    scene.facts.status = patroni_status_parse(json(&scene, "{'optime':9900}"));
+    scene.facts.reports[1].key =
+        patroni_report_parse(json(&scene, "{'role':'replica','version':'4.0.7'," RUNNING "}"));
     for (int unconfirmed = 0; unconfirmed <= 1; unconfirmed++) {
         scene.facts.reports[1].unconfirmed = unconfirmed;
         const bool *applies = after(&scene, 0);
@@ -310,7 +317,8 @@ static void an_old_report_of_a_disconnection_counts_for_nothing_after_an_electio
         assert_int_equal(applies[PREDICT_NO_FAILOVER], !unconfirmed);
         assert_int_equal(applies[PREDICT_NOT_REPLICATING], !unconfirmed);
     }
-    scene.facts.reports[0].body = json(&scene, "{'xlog':{'location':9900},'replication':[]}");
+    scene.facts.reports[0].body =
+        patroni_report_parse(json(&scene, "{'xlog':{'location':9900},'replication':[]}"));
     assert_true(after(&scene, 0)[PREDICT_STANDBY_LOST]);
 }
 
@@ -334,8 +342,10 @@ static void a_failed_check_excludes_a_replica_only_if_it_shows_that_it_is_down(v
     (void)state;
     for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
         scene_open(&scene, cases[i].config);
-        scene.facts.sync = json(&scene, "{'leader':'a','sync_standby':'%s'}", cases[i].standby);
-        scene.facts.reports[1].value = json(&scene, REPLICA ",'tags':{%s}}", cases[i].tags);
+        scene.facts.sync = patroni_sync_parse(
+            json(&scene, "{'leader':'a','sync_standby':'%s'}", cases[i].standby));
+        scene.facts.reports[1].key =
+            patroni_report_parse(json(&scene, REPLICA ",'tags':{%s}}", cases[i].tags));
         scene.facts.reports[1].contact = cases[i].contact;
         after(&scene, 0);
         if (cases[i].renews) {

@@ -11,6 +11,7 @@ from . import sandbox
 from .current import check_releases
 from .logs import LOGS
 from .process import FAILURES, check_processes
+from .topics.recent_patroni import use_patroni_path
 from .waiting import SetupError
 
 REPORTED = pytest.StashKey[int]()  # the number of FAILURES that have been reported
@@ -25,6 +26,7 @@ def pytest_sessionstart(session: Any) -> None:
     session.config.pluginmanager.set_blocked("threadexception")  # It would only warn.
     threading.excepthook = record_thread_error
     sandbox.isolate()
+    use_patroni_path()
     check_releases("this machine", subprocess.getoutput)
 
 

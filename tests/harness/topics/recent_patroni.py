@@ -23,6 +23,13 @@ def unpacked_from_debian_13(package: str) -> Iterator[str]:
         yield directory
 
 
+def use_patroni_path() -> None:
+    """If PATRONI_PATH is set, makes all programs that this process starts use that Patroni."""
+    if path := os.environ.get("PATRONI_PATH"):
+        assert os.path.isfile(path + "/patroni/version.py"), "PATRONI_PATH has no package patroni"
+        os.environ["PYTHONPATH"] = path
+
+
 @contextlib.contextmanager
 def recent_patroni() -> Iterator[str]:
     """Sets PYTHONPATH during the `with` block, and yields its value. If PATRONI_PATH is set, it

@@ -18,7 +18,7 @@
 #include "kv/kv.h"
 #include "kv/util/macros.h"
 #include "server/state/commands/command_internal.h"
-#include "server/state/patroni/patroni.h"
+#include "server/state/patroni/patroni_read.h"
 
 #define STATE_LIMIT_KEY SLICE_LITERAL("state-limit")
 
@@ -71,22 +71,6 @@ void state_reserve_renew(struct store_txn *txn)
 }
 
 /* --- Patroni's writes (patroni/dcs/consul.py) --- */
-
-/* Returns true if `key` is one that Patroni writes without a lock. Sets `*prefix` to the part that
- * all keys of the cluster share. */
-static bool patroni_plain_key(struct slice key, struct slice *prefix)
-{
-    static const char *const names[] = {"/config", "/failover", "/failsafe",      "/history",
-                                        "/status", "/sync",     "/optime/leader", "/initialize"};
-
-    for (size_t i = 0; i < ARRAY_COUNT(names); i++) {
-        *prefix = key;
-        if (slice_take_suffix(prefix, slice_from_text(names[i]))) {
-            return true;
-        }
-    }
-    return false;
-}
 
 /* Returns the holder of the first member key of the cluster with this prefix, or zero. */
 static struct uuid patroni_first_session(struct store_txn *txn, struct slice prefix)

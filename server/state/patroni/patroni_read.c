@@ -10,17 +10,28 @@ enum { SESSION_KEYS_MAX = 2 }; /* Patroni's session holds its member key and the
 /* The upper half of a system identifier is the Unix time of initdb. This one is from 2004. */
 #define SYSTEM_ID_MIN (UINT64_C(1) << 62)
 
-bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suffix)
+bool patroni_plain_key(struct slice key, struct slice *prefix)
 {
     const struct slice suffixes[] = {SLICE_LITERAL("/optime/leader"),
                                      SLICE_LITERAL("/failsafe"),
-                                     PATRONI_LEADER,
                                      PATRONI_INITIALIZE,
                                      PATRONI_CONFIG,
                                      PATRONI_STATUS,
                                      PATRONI_SYNC,
                                      PATRONI_FAILOVER,
                                      PATRONI_HISTORY};
+
+    for (size_t i = 0; i < ARRAY_COUNT(suffixes); i++) {
+        *prefix = key;
+        if (slice_take_suffix(prefix, suffixes[i])) {
+            return true;
+        }
+    }
+    return false;
+}
+
+bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suffix)
+{
     const char *slash = memrchr(key.data, '/', key.size);
 
     if (slash == NULL) {
@@ -28,13 +39,10 @@ bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suf
     }
     *prefix = slice_from(key.data, (size_t)(slash + 1 - key.data));
     /* A member may be called "sync", but "service/members/sync" is of the cluster "members". */
-    bool found = slice_take_suffix(prefix, PATRONI_MEMBERS) &&
-                 !slice_equal(*prefix, SLICE_LITERAL("service"));
+    const bool member = slice_take_suffix(prefix, PATRONI_MEMBERS) &&
+                        !slice_equal(*prefix, SLICE_LITERAL("service"));
+    const bool found = member || patroni_plain_key(key, prefix) || patroni_leader_key(key, prefix);
 
-    for (size_t i = 0; !found && i < ARRAY_COUNT(suffixes); i++) {
-        *prefix = key;
-        found = slice_take_suffix(prefix, suffixes[i]);
-    }
     *suffix = slice_from(key.data + prefix->size, key.size - prefix->size);
     return found;
 }

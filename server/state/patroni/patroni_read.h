@@ -21,6 +21,9 @@
 /* The same for the loss of a member, whose name follows. */
 #define PATRONI_LOST_MEMBER SLICE_LITERAL("/lost-member-dismissed/")
 
+/* Returns true if `key` is named like one that Patroni writes without a lock. It then sets
+ * `*prefix` to the cluster's prefix. */
+bool patroni_plain_key(struct slice key, struct slice *prefix);
 /* Returns true if `key` is named like one of Patroni's. It then splits the key into the cluster's
  * prefix and the rest, which starts with a slash. Both borrow from `key`. */
 bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suffix);

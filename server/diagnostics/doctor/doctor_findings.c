@@ -302,8 +302,9 @@ static const struct kind {
     [DOCTOR_PATRONI_TIMING] =
         {"patroni-timing", WARNING, 0,
          "Patroni cluster {Cluster} has a ttl below loop_wait + 2 * retry_timeout.",
-         "The lock can expire while the primary is still running. Raise ttl to at least {Detail} "
-         "with `patronictl edit-config`."},
+         "Patroni 3.2 and later shorten the other two. With an earlier one, the lock can expire "
+         "while the primary is still running. Raise ttl to at least {Detail} with `patronictl "
+         "edit-config`."},
     [DOCTOR_PATRONI_DENIED] = {"patroni-denied", WARNING, REPORTED,
                                "Requests that Patroni sends to the agent on {Detail} are denied.",
                                "That member may be unable to hold the lock or to register its "

@@ -80,14 +80,17 @@ static bool cluster_waits_for_standby(const struct cluster *cluster,
     return mode == PATRONI_SYNC_ON || (mode == PATRONI_SYNC_QUORUM && !spare);
 }
 
+/* An unclear value does not show that the detection is quick. */
 static void cluster_check_standby_detection(const struct cluster *cluster,
                                             const struct patroni_config *config)
 {
+    const uint64_t version = patroni_holder_version(cluster->txn, cluster->prefix);
     const double timeout_s =
-        patroni_config_parameters(config, PATRONI_ROLE_UNKNOWN, 0).sender_timeout_ms / 1000;
+        patroni_config_parameters(config, PATRONI_ROLE_PRIMARY, version).sender_timeout_ms / 1000;
     /* PostgreSQL's default is 60 s, and 0 turns the timeout off. */
     const bool slow_sender = timeout_s <= 0 || timeout_s > PATRONI_RECOMMENDED_WAL_SENDER_TIMEOUT_S;
-    const bool slow_loop = config->loop_wait_s > PATRONI_RECOMMENDED_LOOP_WAIT_S;
+    const bool slow_loop = patroni_config_timeouts(config, version).loop_wait_ms >
+                           PATRONI_RECOMMENDED_LOOP_WAIT_S * 1000;
 
     if ((slow_loop || slow_sender) && cluster_waits_for_standby(cluster, config)) {
         doctor_add(&cluster->round->findings, DOCTOR_PATRONI_SLOW_DETECTION, cluster->subject,
@@ -125,10 +128,11 @@ static void cluster_check_settings(const struct cluster *cluster,
                                    const struct patroni_config *config)
 {
     struct doctor_findings *findings = &cluster->round->findings;
-    /* This rule is in Patroni's documentation of the three settings. */
+    /* This rule is in Patroni's documentation of the three settings. The cluster's status reports
+     * an edit that Patroni has rejected. */
     const int64_t needed_s = config->loop_wait_s + 2 * config->retry_s;
 
-    if (config->ttl_s < needed_s) {
+    if (config->rejected == NULL && config->ttl_s < needed_s) {
         doctor_add(findings, DOCTOR_PATRONI_TIMING, cluster->subject, "%" PRId64, needed_s);
     }
     /* A long pause is one of the cluster's problems. */

@@ -592,7 +592,7 @@ static void predict_delay(const struct model *model, const struct member *winner
     const struct patroni_member_history past =
         patroni_history_of(model->facts->history, winner->name);
     const struct patroni_parameters parameters =
-        patroni_config_parameters(model->config, PATRONI_ROLE_UNKNOWN, winner->key->version);
+        patroni_config_parameters(model->config, PATRONI_ROLE_REPLICA, winner->key->version);
 
     note(model, PREDICT_CANDIDATE_REPLAYING, winner);
     if (parameters.endless_delay && !parameters.apply_delay &&
@@ -803,7 +803,7 @@ void patroni_predict(const struct patroni_facts *facts, struct prediction *out)
     }
     model.source = patroni_source_of(facts);
     model.parameters =
-        patroni_config_parameters(model.config, PATRONI_ROLE_UNKNOWN, patroni_facts_version(facts));
+        patroni_config_parameters(model.config, PATRONI_ROLE_PRIMARY, patroni_facts_version(facts));
     model.standbys = patroni_unescape(facts->sync.standbys_escaped, &standbys);
     model.candidate = patroni_unescape(facts->failover.candidate_escaped, &candidate);
     model.standby_names = patroni_unescape(model.parameters.standby_names_escaped, &names);

@@ -4,6 +4,7 @@
 
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_report.h"
 
 enum { SESSION_KEYS_MAX = 2 }; /* Patroni's session holds its member key and the leader key. */
 
@@ -122,6 +123,17 @@ bool patroni_member_find(struct store_txn *txn, struct slice prefix, struct slic
     }
     *out = (struct patroni_member){.value = value, .node = session.node};
     return true;
+}
+
+uint64_t patroni_holder_version(struct store_txn *txn, struct slice prefix)
+{
+    struct kv_entry leader, member;
+
+    if (!patroni_find(txn, prefix, PATRONI_LEADER, SLICE_EMPTY, &leader) ||
+        !patroni_find(txn, prefix, PATRONI_MEMBERS, leader.value, &member)) {
+        return 0;
+    }
+    return patroni_report_parse(patroni_head(member.value)).version;
 }
 
 /* Returns true if `key` is the key of a running member, and either that key or the cluster's

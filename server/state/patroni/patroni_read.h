@@ -69,6 +69,8 @@ struct patroni_member {
  * it. */
 bool patroni_member_find(struct store_txn *txn, struct slice prefix, struct slice member,
                          struct patroni_member *out);
+/* Returns the PATRONI_VERSION of the member that the leader key names, or 0. */
+uint64_t patroni_holder_version(struct store_txn *txn, struct slice prefix);
 /* Returns true if the session belongs to a Patroni member whose cluster is paused. */
 bool patroni_session_is_paused(struct store_txn *txn, const struct uuid *session);
 

@@ -84,6 +84,9 @@ static void read_tags(struct patroni_report *report)
     if (patroni_predates(report->version, PATRONI_VERSION(3, 2, 0))) {
         tags[PRIORITY] = SLICE_EMPTY;
     }
+    if (patroni_predates(report->version, PATRONI_VERSION(4, 1, 0))) {
+        tags[SYNC_PRIORITY] = SLICE_EMPTY;
+    }
     (void)patroni_json_whole(tags[PRIORITY], &report->priority); /* Patroni ignores a bad one. */
     report->nofailover = tag_excludes(tags[NOFAILOVER], tags[PRIORITY]);
     report->nosync = tag_excludes(tags[NOSYNC], tags[SYNC_PRIORITY]);

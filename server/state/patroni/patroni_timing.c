@@ -53,18 +53,6 @@ struct patroni_timing patroni_timing_of(struct slice text, uint64_t version)
         .withdrawal_ms = span_ms - early_ms};
 }
 
-/* Returns the version of the holder's Patroni, or 0. */
-static uint64_t holder_version(struct store_txn *txn, struct slice prefix)
-{
-    struct kv_entry leader, member;
-
-    if (!patroni_find(txn, prefix, PATRONI_LEADER, SLICE_EMPTY, &leader) ||
-        !patroni_find(txn, prefix, PATRONI_MEMBERS, leader.value, &member)) {
-        return 0;
-    }
-    return patroni_report_parse(patroni_head(member.value)).version;
-}
-
 struct patroni_timing patroni_timing_find(struct store_txn *txn, struct slice leader_key)
 {
     struct kv_entry config;
@@ -73,7 +61,7 @@ struct patroni_timing patroni_timing_find(struct store_txn *txn, struct slice le
                        patroni_find(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
                        config.value.size <= CONFIG_BYTES_MAX;
 
-    return found ? patroni_timing_of(config.value, holder_version(txn, prefix))
+    return found ? patroni_timing_of(config.value, patroni_holder_version(txn, prefix))
                  : patroni_timing_of(SLICE_EMPTY, 0);
 }
 

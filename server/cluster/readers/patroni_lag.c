@@ -40,7 +40,10 @@
  *   has newer data than all serving replicas that are behind.
  * - No level changes while the lock is free, a key is malformed, or two hosts use one name. None
  *   changes for one cycle after a new holder, a change of the holder's state or timeline, a new
- *   Raft leader or a server's start. */
+ *   Raft leader or a server's start.
+ *
+ * A member whose role or state is unclear is measured like one that is down: by its last position
+ * and the primary's check. With unclear timeouts, a cycle lasts at least as long as by default. */
 
 #include "server/cluster/readers/patroni_lag.h"
 

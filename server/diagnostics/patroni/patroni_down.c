@@ -10,7 +10,7 @@
 
 bool patroni_is_down(const struct patroni_member_facts *member)
 {
-    return member->key.text.size > 0 &&
+    return member->key.state != PATRONI_PG_UNKNOWN &&
            (member->contact != PATRONI_RESPONDS || member->key.state != PATRONI_PG_RUNNING);
 }
 

@@ -28,6 +28,7 @@ struct member {
     bool silent;                            /* Its key says that it runs, but no check does. */
     bool synchronous;                       /* The key "sync" lists it. */
     bool blocked;                           /* It has received WAL that it does not replay. */
+    bool unclear; /* Its role, its state or one of its priorities is unknown. */
     bool nofailover, watchdog_failed, old_timeline, lagging;
 };
 
@@ -40,6 +41,7 @@ struct model {
     enum patroni_sync_mode mode;
     bool sync_active; /* The key "sync" restricts the leader race. */
     bool standby_cluster, check_timeline, paused;
+    bool unclear_modes; /* A setting that decides who is waited for, or promoted, is unclear. */
     struct patroni_parameters parameters; /* those of the primary */
     bool requested, scheduled; /* whether the key "failover" has a request, and a time for it */
     struct slice standbys, standby_names, candidate;
@@ -79,6 +81,18 @@ static void expect_renewal(const struct model *model)
 
 /* --- members --- */
 
+static bool report_is_unclear(const struct patroni_member_facts *report)
+{
+    const struct patroni_report *key = &report->key, *body = &report->body;
+
+    if (body->state_name.size > 0 && body->state == PATRONI_PG_UNKNOWN) {
+        return true;
+    }
+    return key->text.size > 0 && !key->malformed &&
+           (key->role == PATRONI_ROLE_UNKNOWN || key->state == PATRONI_PG_UNKNOWN ||
+            key->nofailover == TRISTATE_UNCLEAR || key->nosync == TRISTATE_UNCLEAR);
+}
+
 static struct member member_read(const struct patroni_member_facts *report)
 {
     return (struct member){.report = report,
@@ -87,6 +101,7 @@ static struct member member_read(const struct patroni_member_facts *report)
                            .position = report->key.position,
                            .running = report->contact == PATRONI_RESPONDS &&
                                       patroni_report_replicates(&report->key),
+                           .unclear = report_is_unclear(report),
                            .nofailover = report->key.nofailover == TRISTATE_YES,
                            .watchdog_failed = report->body.watchdog_failed};
 }
@@ -123,7 +138,8 @@ static void member_observe(const struct model *model, struct member *member)
         seen = patroni_replay_of(member->report);
         /* Patroni omits the position if it cannot query PostgreSQL, but may still say "running". */
         seen.down = member->key->version != 0 && member->position == 0;
-    } else if (member->key->text.size > 0 && !slice_equal(member->name, facts->holder)) {
+    } else if (member->key->state != PATRONI_PG_UNKNOWN &&
+               !slice_equal(member->name, facts->holder)) {
         const enum patroni_pg_state state = member->key->state;
 
         seen.down = state != PATRONI_PG_CLONING && state != PATRONI_PG_RESTARTING;
@@ -317,7 +333,7 @@ static enum patroni_outcome replica_acknowledges(const struct model *model,
 {
     const enum patroni_outcome listed = replica->replication.listed;
 
-    if (replica->follows == PATRONI_MAYBE) {
+    if (replica->follows == PATRONI_MAYBE || replica->unclear) {
         return PATRONI_UNKNOWN;
     }
     /* In strict mode, Patroni's releases fall back on "*", which includes a nosync replica. Its
@@ -437,7 +453,7 @@ static void predict_commits(const struct model *model)
         note(model, PREDICT_STANDBY_CLUSTER, NULL);
     } else if (model->facts->holder.size == 0) {
         note(model, PREDICT_UNLOCKED, NULL);
-    } else if (leader == NULL || key->state_name.size == 0) {
+    } else if (leader == NULL || key->state == PATRONI_PG_UNKNOWN) {
         note(model, PREDICT_COMMITS_UNREPORTED, NULL);
     } else if (key->state != PATRONI_PG_RUNNING ||
                (leader->body_index > leader->value_index &&
@@ -457,7 +473,8 @@ static void predict_commits(const struct model *model)
             note(model, PREDICT_COMMITS_UNREPORTED, NULL);
         } else if (model->parameters.read_only) {
             note(model, PREDICT_READ_ONLY, NULL);
-        } else if (!model->parameters.local_commit) {
+        } else if (!model->parameters.local_commit && !model->parameters.unclear &&
+                   !model->unclear_modes) {
             predict_waiting(model);
         }
         note(model, PREDICT_NO_OBSTACLE, NULL);
@@ -519,11 +536,23 @@ static enum predict_reason race_enter(const struct model *model, const struct me
     if (replica->key->text.size == 0) {
         return PREDICT_NO_REPLICA;
     }
+    if (replica->unclear) {
+        return PREDICT_UNCLEAR_MEMBER;
+    }
     if (replica->nofailover) {
         return PREDICT_NOFAILOVER;
     }
     if (!replica->running && !replica->silent) {
         return PREDICT_REPLICA_DOWN;
+    }
+    if (model->unclear_modes) {
+        return PREDICT_UNCLEAR_SETTING;
+    }
+    /* The result also depends on every rival. */
+    for (const struct member *other = model->replicas; other < model->end; other++) {
+        if (other->unclear) {
+            return PREDICT_UNCLEAR_MEMBER;
+        }
     }
     if (model->sync_active && !replica->synchronous &&
         (switchover || (model->mode == PATRONI_SYNC_ON && replica != candidate))) {
@@ -620,6 +649,9 @@ static void predict_failover(const struct model *model)
         if (replica->follows == PATRONI_MAYBE) {
             note(model, PREDICT_CONNECTING, replica);
         }
+        if (reason == PREDICT_UNCLEAR_SETTING || reason == PREDICT_UNCLEAR_MEMBER) {
+            return; /* That reason has been noted, and no replica is a candidate. */
+        }
         if (reason < obstacle) {
             obstacle = reason;
             closest = replica;
@@ -679,7 +711,8 @@ static void predict_warnings(const struct model *model)
             note(model, PREDICT_MEMBER_DOWN, replica);
         }
     }
-    if (model->mode != PATRONI_SYNC_OFF && model->parameters.local_commit) {
+    if (model->mode != PATRONI_SYNC_OFF && !model->unclear_modes &&
+        model->parameters.local_commit) {
         note(model, PREDICT_LOCAL_COMMIT, NULL);
     }
     if (model->scheduled && model->candidate.size > 0 &&
@@ -731,6 +764,9 @@ static void model_read_members(struct model *model)
         if (patroni_is_duplicate(facts, member.name, &model->out->expires_ms)) {
             note(model, PREDICT_DUPLICATE_MEMBER, &member);
         }
+        if (member.unclear) {
+            note(model, PREDICT_UNCLEAR_MEMBER, &member);
+        }
         if (member.report->token_expires) {
             note(model, PREDICT_TOKEN_EXPIRING, &member);
         }
@@ -755,7 +791,12 @@ static void model_read_settings(struct model *model)
     const struct patroni_facts *facts = model->facts;
     const struct patroni_config *config = model->config;
     const uint64_t version = model->leader.key->version;
+    const char *unclear = patroni_config_unclear(config, patroni_facts_version(facts));
 
+    if (unclear != NULL) {
+        note(model, PREDICT_UNCLEAR_SETTING, &(struct member){.name = slice_from_text(unclear)});
+    }
+    model->unclear_modes = patroni_config_modes_are_unclear(config, patroni_facts_version(facts));
     model->cycle_ms = patroni_cycle_ms(facts);
     model->paused = config->paused == TRISTATE_YES;
     /* Patroni does not demote the primary of a paused cluster. */

@@ -59,6 +59,13 @@ REASON(CONTRADICTED, "contradicted", ALL, UNKNOWN, UNCLEAR,
 REASON(UNCONFIRMED, "unconfirmed", ALL, UNKNOWN, UNCLEAR,
        "{Subject} is not known to have reported since the servers restarted.",
        "If this lasts, check that its host, its agent and its Patroni have started.")
+REASON(UNCLEAR_SETTING, "unclear-setting", ALL, UNKNOWN, UNCLEAR,
+       "The dynamic configuration has an invalid or unknown value for {Subject}.",
+       "Patroni may ignore it, or keep all of its earlier timeouts and parameters. Correct it with "
+       "`patronictl edit-config`. A setting such as ttl takes no unit.")
+REASON(UNCLEAR_MEMBER, "unclear-member", ALL, UNKNOWN, UNCLEAR,
+       "{Subject} reports a role, a state or a priority that Proconsul does not know.",
+       "Check its tags with `patronictl list`, and that its release of Patroni is supported.")
 REASON(NO_OBSTACLE, "no-obstacle", COMMITS, YES, NONE, "No obstacle to commits is known.", "")
 
 REASON(PAUSED, "paused", FAILS_OVER, NO, NONE, "The cluster is paused.", "Run `patronictl resume`.")

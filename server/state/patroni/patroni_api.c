@@ -353,8 +353,10 @@ bool patroni_check_delays_nobody(struct slice output)
 
 enum patroni_contact patroni_body_contact(const struct patroni_report *body)
 {
-    return body->text.size == 0 || body->state == PATRONI_PG_RUNNING ? PATRONI_RESPONDS
-                                                                     : PATRONI_DOWN;
+    if (body->text.size == 0 || body->state == PATRONI_PG_RUNNING) {
+        return PATRONI_RESPONDS;
+    }
+    return body->state == PATRONI_PG_UNKNOWN ? PATRONI_SILENT : PATRONI_DOWN;
 }
 
 enum patroni_contact patroni_check_contact(struct slice output)

@@ -112,7 +112,7 @@ bool patroni_check_delays_nobody(struct slice output);
 enum patroni_contact {
     PATRONI_RESPONDS, /* Nothing shows the contrary. */
     PATRONI_DOWN,     /* Its host responds, but Patroni or PostgreSQL is not running. */
-    PATRONI_SILENT,
+    PATRONI_SILENT,   /* There is no response, or its state is unclear. */
 };
 /* Returns Patroni's complete response in the `output` of an HTTP check, or an empty slice. */
 struct slice patroni_check_body(struct slice output);

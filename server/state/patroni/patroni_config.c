@@ -193,6 +193,14 @@ static const char *config_rejected(const struct patroni_config *config, uint64_t
     return config->rejected;
 }
 
+bool patroni_config_modes_are_unclear(const struct patroni_config *config, uint64_t version)
+{
+    /* Patroni 3.0 also keeps its earlier maximum_lag_on_failover. */
+    return config->unclear_mode != NULL || config->standby == TRISTATE_UNCLEAR ||
+           (patroni_predates(version, PATRONI_VERSION(4, 0, 0)) &&
+            config_rejected(config, version) != NULL);
+}
+
 /* --- timeouts --- */
 
 static int64_t at_least(int64_t value, int64_t least)

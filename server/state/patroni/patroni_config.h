@@ -48,6 +48,8 @@ bool patroni_config_is_synchronous(const struct patroni_config *config);
 
 /* Returns the name of a setting that is unclear, or NULL if there is none. */
 const char *patroni_config_unclear(const struct patroni_config *config, uint64_t version);
+/* Returns true if that concerns more than the timeouts and the parameters. */
+bool patroni_config_modes_are_unclear(const struct patroni_config *config, uint64_t version);
 
 struct patroni_timeouts {
     /* Patroni runs with other values, which are unknown. The fields are then the greater of the

@@ -10,7 +10,8 @@ static const struct {
 } reasons[EARLY_REASONS] = {
     [EARLY_READY] = {"armed", "The lock ends early if the primary is out of service."},
     [EARLY_OFF] = {"off", "The cluster's configuration does not set proconsul.early_failover."},
-    [EARLY_BAD_CONFIG] = {"invalid-config", "The cluster's configuration is not valid JSON."},
+    [EARLY_BAD_CONFIG] = {"invalid-config",
+                          "The cluster's configuration is not valid JSON, or Patroni rejects it."},
     [EARLY_BAD_DELAY] = {"invalid-delay",
                          "proconsul.early_failover must be a number of seconds from 3 to 600."},
     [EARLY_ASYNCHRONOUS] = {"asynchronous", "synchronous_mode is not true."},

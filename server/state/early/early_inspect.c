@@ -7,6 +7,7 @@
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni.h"
 #include "server/state/patroni/patroni_api.h"
+#include "server/state/patroni/patroni_config.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/primary_internal.h"
@@ -158,6 +159,11 @@ static enum early_reason inspect_settings(const struct keys *keys)
     }
     if (!is_unset_or(patroni_json_get(config, "primary_race_backoff"), "0")) {
         return EARLY_RACE_BACKOFF;
+    }
+    /* After an edit that Patroni has rejected, an earlier synchronous_commit may be in effect. */
+    if (feature_level_get(keys->txn) >= FEATURE_LEVEL_1_4 &&
+        patroni_config_parse(config).rejected != NULL) {
+        return EARLY_BAD_CONFIG;
     }
     /* Patroni resets the key to "{}" once a request is complete. */
     if (!is_unset_or(keys->failover.value, "{}")) {

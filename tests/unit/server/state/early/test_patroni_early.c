@@ -41,6 +41,8 @@ static const struct {
     {"config", CONFIG("") "x", EARLY_BAD_CONFIG},
     {"config", CONFIG(",'x':[1,]"), EARLY_BAD_CONFIG},
     {"config", CONFIG(",'x':[{},[],-1.5e+3,'\\u00e9\\n',null]"), EARLY_READY},
+    {"config", CONFIG(",'ttl':'20s'"), EARLY_BAD_CONFIG},
+    {"config", CONFIG(",'ttl':'20'"), EARLY_READY},
     {"config", "{" ON "}", EARLY_ASYNCHRONOUS},
     {"config", "{'x':{'synchronous_mode':true}," ON "}", EARLY_ASYNCHRONOUS},
     {"config", CONFIG(",'synchronous_mode':false"), EARLY_ASYNCHRONOUS},

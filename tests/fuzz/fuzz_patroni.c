@@ -31,6 +31,37 @@ static void fuzz_strings(struct slice input)
     json_decref(root);
 }
 
+/* Reads the input as each release would. Where jansson accepts it, both must find the same text. */
+static void fuzz_documents(struct slice input)
+{
+    static const uint64_t versions[] = {0, PATRONI_VERSION(3, 0, 2), PATRONI_VERSION(4, 0, 7)};
+    const struct patroni_config config = patroni_config_parse(input);
+    const struct patroni_status status = patroni_status_parse(input);
+    const struct patroni_sync sync = patroni_sync_parse(input);
+    json_t *root = json_loadb(input.data, input.size, JSON_ALLOW_NUL, NULL);
+    const json_t *standbys = json_object_get(root, "sync_standby");
+    struct buffer storage = {0};
+
+    assert(config.malformed == (input.size > 0 && !patroni_json_is_object(input)));
+    for (size_t i = 0; i < sizeof(versions) / sizeof(versions[0]); i++) {
+        const bool unclear = patroni_config_timeouts(&config, versions[i]).unclear;
+
+        assert(!unclear || patroni_config_unclear(&config, versions[i]) != NULL);
+        assert(!unclear || !patroni_timing_of(input, versions[i]).demotes);
+        for (enum patroni_role role = 0; role <= PATRONI_ROLE_UNINITIALIZED; role++) {
+            (void)patroni_config_parameters(&config, role, versions[i]);
+        }
+    }
+    if (json_is_string(standbys) && !sync.malformed) {
+        assert(
+            slice_equal(patroni_unescape(sync.standbys_escaped, &storage), json_slice(standbys)));
+    }
+    (void)patroni_unescape(input, &storage);
+    (void)patroni_status_slot(&status, input);
+    buffer_deinit(&storage);
+    json_decref(root);
+}
+
 /* Uses the input as a configuration, a response, its date and its URL. */
 static void fuzz_timing(struct slice input)
 {
@@ -200,6 +231,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     (void)claim_record_valid(slice_from(input.data, size / 2),
                              slice_from(input.data + size / 2, size - size / 2));
     fuzz_strings(input);
+    fuzz_documents(input);
     fuzz_timing(input);
     fuzz_predict(input);
     fuzz_write(&txn, input);

@@ -1,4 +1,4 @@
-/* Parses the names and values that Patroni writes (patroni/dcs/consul.py, versions 3 and 4). */
+/* Parses the names and values that Patroni writes (patroni/dcs/consul.py, versions 3 to 5). */
 
 #include "server/state/patroni/patroni.h"
 

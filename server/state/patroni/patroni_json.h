@@ -8,14 +8,19 @@
  * A "value" is the JSON text of a value, including its quotes or brackets. An empty slice stands
  * for a missing value.
  *
+ * Only server/state uses this header. Other rules use the structs of patroni_config.h,
+ * patroni_report.h and patroni_keys.h. The state machine keeps lookups of its own, because it must
+ * apply old entries as it did when they were written.
+ *
  * The lookups agree on whatever Patroni writes itself. They differ on text that is cut off, and on
  * names that are repeated or escaped. A new rule chooses as follows:
  * - If a missing value permits something, such as ending a lock early, use patroni_json_get or
  *   patroni_json_get_nocase, and treat PATRONI_JSON_UNCLEAR as a refusal.
  * - If only the start of the text is kept or worth reading, use patroni_json_get_first.
- * - If the rule must follow Patroni even for such names, use patroni_json_get_last.
+ * - If the rule must follow Patroni even for such names, use patroni_json_read or
+ *   patroni_json_get_last.
  * - Use patroni_json_find only if a wrong value can neither end a lock nor name a primary. That
- *   holds for diagnostics, the journal and the replicas' levels.
+ *   holds for the journal and the rows of pg_stat_replication.
  * Changing the lookup of a rule in the state machine needs a new feature level. */
 
 #include <stdbool.h>

@@ -127,6 +127,8 @@ def test_the_prediction_agrees_with_the_recorded_outcomes_of_real_patroni():
     [
         ("plain", {}, {}, "yes yes maybe", ""),
         ("paused", {"pause": True}, {}, "yes no no", ""),
+        ("typo", {"ttl": "20s"}, {}, "unknown unknown unknown", "unclear-setting"),
+        ("new-state", {}, {"state": "dozing"}, "unknown unknown unknown", "unclear-member"),
         ("promoting", {}, {"role": "promoted"}, "no yes maybe", "promoting"),
         (
             "read-only",

@@ -1,6 +1,7 @@
 /* Tests the parts of the prediction that depend on the passing of time or on Patroni's version. */
 
 #include "server/diagnostics/patroni/patroni_predict.h"
+#include "server/state/patroni/patroni_timing.h"
 #include "tests/unit/support/unit.h"
 
 #define REMOTE_APPLY                                                                               \
@@ -360,6 +361,146 @@ static void a_failed_check_excludes_a_replica_only_if_it_shows_that_it_is_down(v
     }
 }
 
+static void only_patroni_5_applies_the_parameters_of_a_role(void **state)
+{
+    static const struct {
+        const char *version, *section;
+        bool read_only;
+    } cases[] = {
+        {"5.0.0", "parameters_primary", true},
+        {"5.0.0", "parameters_replica", false},
+        {"4.1.5", "parameters_primary", false},
+    };
+    struct scene scene;
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        scene_open(&scene, "{}");
+        scene.facts.config =
+            patroni_config_parse(json(&scene,
+                                      "{'postgresql':{'parameters':{'default_transaction_read_only'"
+                                      ":'off'},'%s':{'default_transaction_read_only':'on'}}}",
+                                      cases[i].section));
+        scene.facts.reports[0].key = patroni_report_parse(
+            json(&scene, "{'role':'primary','version':'%s'," RUNNING "}", cases[i].version));
+        assert_int_equal(after(&scene, 0)[PREDICT_READ_ONLY], cases[i].read_only);
+    }
+}
+
+/* The sets of questions in patroni_reasons.h. */
+enum { COMMITS = 1, FAILS_OVER = 2, LOSES_COMMITS = 4, FAILOVER = 6, ALL = 7, NONE = 0 };
+
+static enum patroni_outcome outcome_of(const bool *applies, unsigned question)
+{
+    static const struct {
+        unsigned questions;
+        enum patroni_outcome outcome;
+    } reasons[] = {
+#define REASON(id, name, questions, outcome, ...) {questions, PATRONI_##outcome},
+#include "server/diagnostics/patroni/patroni_reasons.h"
+#undef REASON
+    };
+
+    for (size_t i = 0; i < ARRAY_COUNT(reasons); i++) {
+        if (applies[i] && (reasons[i].questions & question) != 0) {
+            return reasons[i].outcome;
+        }
+    }
+    return PATRONI_UNKNOWN;
+}
+
+#define PICK(seed, choices) (choices)[(size_t)rand_r(seed) % ARRAY_COUNT(choices)]
+
+/* Each seed gives a cluster, and then makes one of its values unclear. The last member with a name
+ * counts, so the value is appended. */
+static void an_unclear_value_shows_nothing_to_be_well_and_predicts_nothing(void **state)
+{
+    static const char *const settings[] = {"'ttl':30",
+                                           "'synchronous_mode':true",
+                                           "'synchronous_mode':'quorum'",
+                                           "'pause':true",
+                                           "'synchronous_mode_strict':true",
+                                           "'failsafe_mode':true",
+                                           "'check_timeline':true",
+                                           "'maximum_lag_on_failover':0",
+                                           "'loop_wait':'3'"};
+    static const char *const numbers[] = {"ttl", "loop_wait", "retry_timeout",
+                                          "maximum_lag_on_failover", "synchronous_node_count"};
+    static const char *const modes[] = {
+        "pause",          "failsafe_mode",   "synchronous_mode", "synchronous_mode_strict",
+        "check_timeline", "standby_cluster", "postgresql"};
+    static const char *const reported[] = {"'role':%s", "'state':%s", "'tags':%s",
+                                           "'tags':{'failover_priority':%s}"};
+    static const char *const values[] = {"'20s'", "'1MB'", "'2.5'", "'ture'", "[1]", "'\\u00e9'"};
+    static const char *const versions[] = {"3.2.2", "4.0.7", "4.1.5", "5.0.0"};
+    static const char *const states[] = {"running", "running", "running", "stopped"};
+    struct scene scene;
+
+    (void)state;
+    for (unsigned number = 0; number < 2000; number++) {
+        unsigned seed = number;
+        const char *value = PICK(&seed, values), *version = PICK(&seed, versions);
+        const char *first = PICK(&seed, settings), *second = PICK(&seed, settings);
+        const unsigned target = number % 4; /* the member "a" or "b", a number, or a mode */
+        char field[128];
+
+        scene_open(&scene, "{}");
+        if (target < 2) {
+            const char *where = PICK(&seed, reported), *mark = strchr(where, '%');
+
+            (void)snprintf(field, sizeof(field), ",%.*s%s%s", (int)(mark - where), where, value,
+                           mark + 2);
+        } else {
+            (void)snprintf(field, sizeof(field), ",'%s':%s",
+                           target == 2 ? PICK(&seed, numbers) : PICK(&seed, modes), value);
+        }
+        scene.facts.config =
+            patroni_config_parse(json(&scene, "{%s,%s%s}", first, second, target < 2 ? "" : field));
+        scene.facts.reports[0].key =
+            patroni_report_parse(json(&scene, "{'role':'primary','version':'%s'," RUNNING "%s}",
+                                      version, target == 0 ? field : ""));
+        scene.facts.reports[1].key =
+            patroni_report_parse(json(&scene, REPLICA ",'state':'%s','version':'%s'%s}",
+                                      PICK(&seed, states), version, target == 1 ? field : ""));
+        const bool *applies = after(&scene, 0);
+        const struct patroni_config *config = &scene.facts.config;
+        const bool decides_demotion = config->rejected != NULL ||
+                                      config->paused == TRISTATE_UNCLEAR ||
+                                      config->failsafe == TRISTATE_UNCLEAR;
+
+        /* Only a replica that is known to be down, in known modes, can stop the commits. */
+        const bool may_stop = scene.facts.reports[1].key.state == PATRONI_PG_STOPPED &&
+                              config->unclear_mode == NULL && config->rejected == NULL &&
+                              target != 1;
+
+        if (!applies[target < 2 ? PREDICT_UNCLEAR_MEMBER : PREDICT_UNCLEAR_SETTING] ||
+            (outcome_of(applies, COMMITS) != PATRONI_UNKNOWN &&
+             !(may_stop && outcome_of(applies, COMMITS) == PATRONI_NO)) ||
+            outcome_of(applies, FAILS_OVER) != PATRONI_UNKNOWN ||
+            outcome_of(applies, LOSES_COMMITS) != PATRONI_UNKNOWN ||
+            (target == 1 && (applies[PREDICT_REPLICA_DOWN] || scene.prediction.could_win[1])) ||
+            (decides_demotion && patroni_timing_of(config->text, 0).demotes)) {
+            fail_msg("seed %u: %s", number, scene.texts);
+        }
+    }
+}
+
+static void an_unclear_setting_hides_no_problem_that_is_known(void **state)
+{
+    struct scene scene;
+
+    (void)state;
+    scene_open(&scene, "{'ttl':'20s','synchronous_mode':'ture'}");
+    scene.facts.reports[0].key =
+        patroni_report_parse(json(&scene, "{'role':'primary','state':'crashed'}"));
+    scene.facts.reports[1].key =
+        patroni_report_parse(json(&scene, "{'role':'replica','state':'stopped'}"));
+    const bool *applies = after(&scene, 0);
+
+    assert_int_equal(outcome_of(applies, COMMITS), PATRONI_NO);
+    assert_true(applies[PREDICT_REPLICA_DOWN]);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -374,6 +515,9 @@ int main(int argc, char **argv)
         cmocka_unit_test(the_standbys_are_not_blamed_while_the_primary_does_not_respond),
         cmocka_unit_test(an_old_report_of_a_disconnection_counts_for_nothing_after_an_election),
         cmocka_unit_test(a_failed_check_excludes_a_replica_only_if_it_shows_that_it_is_down),
+        cmocka_unit_test(only_patroni_5_applies_the_parameters_of_a_role),
+        cmocka_unit_test(an_unclear_value_shows_nothing_to_be_well_and_predicts_nothing),
+        cmocka_unit_test(an_unclear_setting_hides_no_problem_that_is_known),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

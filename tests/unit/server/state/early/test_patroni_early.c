@@ -163,12 +163,12 @@ static void run_join(struct run *run, const char *name, const char *value)
 }
 
 /* Creates a cluster with the primary a, the synchronous standby b and the replica c. */
-static void run_begin(struct run *run, const char *prefix)
+static void run_begin_at(struct run *run, const char *prefix, enum feature_level level)
 {
     *run = (struct run){.prefix = prefix};
-    fixture_open(&run->fixture);
+    fixture_open_at(&run->fixture, level);
     fixture_begin(&run->fixture);
-    command_encode_feature_level(&run->command, FEATURE_LEVEL_MAX);
+    command_encode_feature_level(&run->command, level);
     assert_true(run_apply(run));
     command_encode_primary_switch(&run->command, true);
     assert_true(run_apply(run));
@@ -178,6 +178,11 @@ static void run_begin(struct run *run, const char *prefix)
     run_put(run, "leader", "a", 'a');
     run_put(run, "sync", "{'leader':'a','sync_standby':'b'}", 0);
     run_put(run, "config", CONFIG(""), 0);
+}
+
+static void run_begin(struct run *run, const char *prefix)
+{
+    run_begin_at(run, prefix, FEATURE_LEVEL_MAX);
 }
 
 static void run_end(struct run *run)
@@ -374,6 +379,17 @@ static void the_fence_is_read_from_the_rest_api(void **state)
         }
         free(body);
     }
+}
+
+static void an_older_level_still_arms_with_a_rejected_configuration(void **state)
+{
+    struct run run;
+
+    (void)state;
+    run_begin_at(&run, "service/pg", FEATURE_LEVEL_1_3);
+    run_put(&run, "config", CONFIG(",'ttl':'20s'"), 0);
+    assert_int_equal(run_inspect(&run, LEADER_KEY).reason, EARLY_READY);
+    run_end(&run);
 }
 
 static void a_citus_group_waits_for_the_ttl(void **state)
@@ -579,6 +595,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(an_outdated_decision_has_no_effect),
         cmocka_unit_test(a_write_after_the_decision_voids_it),
         cmocka_unit_test(the_fence_is_read_from_the_rest_api),
+        cmocka_unit_test(an_older_level_still_arms_with_a_rejected_configuration),
         cmocka_unit_test(a_citus_group_waits_for_the_ttl),
         cmocka_unit_test(only_a_replica_that_cannot_lead_waits_for_the_next_holder),
         cmocka_unit_test(all_replicas_wait_while_a_restarted_holder_retakes_the_lock),

@@ -19,26 +19,12 @@ enum {
 
 bool patroni_api_is_promoted(struct slice body)
 {
-    return patroni_json_number(patroni_json_get(patroni_json_get(body, "xlog"), "location")) > 0;
+    return patroni_report_parse(body).write_position > 0;
 }
 
 bool patroni_api_is_replica(struct slice body)
 {
     return patroni_json_is(patroni_json_get(body, "role"), "replica");
-}
-
-static enum patroni_role role_of(struct slice value)
-{
-    if (patroni_json_is(value, "replica demoted")) {
-        return PATRONI_ROLE_REPLICA;
-    }
-    if (patroni_json_is(value, "primary master")) {
-        return PATRONI_ROLE_PRIMARY;
-    }
-    if (patroni_json_is(value, "standby_leader")) {
-        return PATRONI_ROLE_STANDBY_LEADER;
-    }
-    return PATRONI_ROLE_UNKNOWN;
 }
 
 bool patroni_api_url_asks_leader(struct slice url)
@@ -150,12 +136,14 @@ enum patroni_match patroni_api_report(bool passed, struct slice body, struct sli
     if (match != PATRONI_MATCH_SAME) {
         return match;
     }
+    const struct patroni_report report = patroni_report_parse(body);
+
     *out = (struct patroni_leadership){
-        .role = role_of(patroni_json_get(body, "role")),
+        .role = report.role == PATRONI_ROLE_DEMOTED ? PATRONI_ROLE_REPLICA : report.role,
         .has_lock = passed,
-        .running = patroni_json_is(patroni_json_get(body, "state"), "running"),
-        .paused = patroni_json_truthy(patroni_json_get(body, "pause")),
-        .timeline = patroni_json_number(patroni_json_get(body, "timeline"))};
+        .running = report.state == PATRONI_PG_RUNNING,
+        .paused = report.paused != TRISTATE_NO,
+        .timeline = report.timeline};
     return PATRONI_MATCH_SAME;
 }
 

@@ -117,7 +117,11 @@ def test_real_patroni_is_demoted_by_each_lack_of_contact_but_not_by_a_planned_re
             end()
             require("the promotion", primary.is_primary)
             require("a healthy cluster", cluster.healthy)
-            (restart,) = wait_for("the restart", lambda: restarts(server, SCOPE)[count:])
+            wait_for(
+                "the end of the restart",
+                lambda: any("OutageSeconds" in one for one in restarts(server, SCOPE)[count:]),
+            )
+            (restart,) = restarts(server, SCOPE)[count:]
             print(server.cli("explain", SCOPE).stdout, server.cli("status", SCOPE).stdout)
             assert restart["AtMost"] and text in restart["Steps"][0]["Text"]
             assert 3 < restart["OutageSeconds"] < time.monotonic() - begun + 3

@@ -730,12 +730,10 @@ struct journal_entry http_journal_origin(const struct http_request *request);
  * that fails, this module responds itself and does not call `done`. */
 bool http_write_propose(struct http_request *request, struct slice command,
                         consensus_propose_done done);
-/* Returns the form of `command` that cannot be applied once the request has failed and a later
- * write through its agent has succeeded. http_write_propose calls this itself. The result borrows
- * from `command`, or from the empty buffer `out`, which the caller frees. If memory runs out, the
- * result is empty, and the consensus module rejects it. */
-struct slice http_write_sequenced(const struct http_request *request, struct slice command,
-                                  struct buffer *out);
+/* Returns the request's sequence for command_encode_sequenced, or an empty slice if it has none.
+ * http_write_propose adds it by itself. The request must not have been cancelled. The result is
+ * valid until the next call. If memory runs out, sets out->failed in the caller's message `out`. */
+struct slice http_write_sequence(const struct http_request *request, struct buffer *out);
 /* Authorizes `command` and proposes a copy of it to Raft. On success, calls `done` on the event
  * loop, and `done` must respond. If `done` is NULL, the response is `true` or `false` according to
  * result->ok.

@@ -113,10 +113,11 @@ void http_agent_forget(struct http_conn *conn)
 
 const char *http_agent_node(const struct http_request *request)
 {
-    if (request->private->remote_node != NULL) {
-        return request->private->remote_node;
+    if (request->conn->agent == NULL) {
+        return NULL;
     }
-    return request->conn->agent == NULL ? NULL : request->conn->agent->node;
+    return request->private->remote_node != NULL ? request->private->remote_node
+                                                 : request->conn->agent->node;
 }
 
 bool http_is_remote(const struct http_request *request)

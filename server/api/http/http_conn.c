@@ -25,8 +25,7 @@ void http_request_finish(struct http_request *request)
 {
     struct http_conn *conn = request->conn;
 
-    http_sequence_end(request, conn->private.status);
-    conn->private.numbered.number = 0;
+    http_sequence_finish(request);
     http_shared_leave(request);
     http_room_leave(request);
     http_log_request(request);

@@ -86,8 +86,12 @@ struct http_request_private {
     bool bad_query : 1; /* The query has a malformed escape or too many parameters. */
     uint16_t status;    /* The status of the response, or 0 if none has begun. */
     uint32_t wait_ms;   /* The value of ?wait. */
-    /* The name of the client's agent, if that is in another datacenter. Owned; may be NULL. */
-    char *remote_node;
+    union {             /* Both are owned, and may be NULL. */
+        /* With http_conn.agent: the name of the client's agent, if that is in another datacenter.
+         */
+        char *remote_node;
+        struct http_numbered *numbered; /* Without it: the number of a write. */
+    };
     struct buffer headers; /* Complete header lines from http_add_header. */
     /* Size of `headers` before the read first ran. A blocking query runs its read several times,
      * and each run truncates `headers` to this size to drop the headers that the previous run
@@ -134,7 +138,6 @@ struct http_request_private {
      * Owned by the request. */
     struct http_relay *relay;
     uint64_t min_index;
-    struct http_numbered numbered;
 };
 
 enum http_conn_state {

@@ -7,10 +7,13 @@
 
 #include "server/api/http/http_sequence.h"
 
+#include <stdlib.h>
+
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
+#include "server/base/duration.h"
 #include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
@@ -63,7 +66,7 @@ static bool pause_has_outlasted(struct http_conn *conn)
 {
     struct http_sequencer *sequencer = &conn->http->sequencer;
     const uint64_t now_ms = pause_detect(sequencer);
-    const uint64_t running_ms = now_ms - sequencer->resumed_ms;
+    const uint64_t running_ms = duration_since_ms(sequencer->resumed_ms, now_ms);
 
     if (sequencer->resumed_ms == 0 || running_ms > PAUSE_BACKLOG_MS) {
         return false;
@@ -77,12 +80,23 @@ static bool pause_has_outlasted(struct http_conn *conn)
 
 /* --- numbers --- */
 
-static void numbered_close(struct http_conn *conn, bool failed)
+/* Returns NULL unless the request is a write of this agent's own client. */
+static struct http_numbered *numbered_of(const struct http_request *request)
 {
-    struct http_sequencer *sequencer = &conn->http->sequencer;
-    struct http_numbered *write = &conn->private.numbered;
+    return request->conn->agent == NULL ? request->private->numbered : NULL;
+}
 
-    TAILQ_REMOVE(&sequencer->open, conn, private.numbered.entry);
+static struct http_numbered *numbered_if_open(const struct http_request *request)
+{
+    struct http_numbered *write = numbered_of(request);
+
+    return write != NULL && write->is_open ? write : NULL;
+}
+
+static void numbered_close(struct http_sequencer *sequencer, struct http_numbered *write,
+                           bool failed)
+{
+    TAILQ_REMOVE(&sequencer->open, write, entry);
     write->is_open = false;
     sequencer->ended_count -= write->has_ended;
     if (failed) {
@@ -90,41 +104,29 @@ static void numbered_close(struct http_conn *conn, bool failed)
     }
 }
 
-static bool numbered_is_slow(const struct http_conn *conn)
+/* `write` may be NULL. */
+static bool numbered_is_slow(const struct http_numbered *write, uint64_t now_ms)
 {
-    const uint32_t now_ms = (uint32_t)uv_now(conn->http->loop);
-
-    return now_ms - conn->private.numbered.begun_ms >= SEQUENCE_HALF_CLOSE_MS;
+    return write != NULL && duration_since_ms(write->begun_ms, now_ms) >= SEQUENCE_HALF_CLOSE_MS;
 }
 
 bool http_sequence_has_slow_write(const struct http_server *http)
 {
-    return !TAILQ_EMPTY(&http->sequencer.open) &&
-           numbered_is_slow(TAILQ_FIRST(&http->sequencer.open));
+    return numbered_is_slow(TAILQ_FIRST(&http->sequencer.open), uv_now(http->loop));
 }
 
 /* Gives up the slow writes whose input has ended. A busy server has thousands of slow writes, so
  * they are searched only while there is such a connection. */
-static void sequencer_sweep(struct http_sequencer *sequencer)
+static void sequencer_sweep(struct http_sequencer *sequencer, uint64_t now_ms)
 {
-    struct http_conn *next;
+    struct http_numbered *next;
 
-    for (struct http_conn *conn = TAILQ_FIRST(&sequencer->open);
-         sequencer->ended_count > 0 && conn != NULL && numbered_is_slow(conn); conn = next) {
-        next = TAILQ_NEXT(conn, private.numbered.entry);
-        if (conn->private.numbered.has_ended) {
-            numbered_close(conn, true);
+    for (struct http_numbered *write = TAILQ_FIRST(&sequencer->open);
+         sequencer->ended_count > 0 && numbered_is_slow(write, now_ms); write = next) {
+        next = TAILQ_NEXT(write, entry);
+        if (write->has_ended) {
+            numbered_close(sequencer, write, true);
         }
-    }
-}
-
-void http_sequence_end_input(struct http_request *request)
-{
-    struct http_numbered *write = &request->private->numbered;
-
-    if (write->is_open && !write->has_ended) {
-        write->has_ended = true;
-        request->conn->http->sequencer.ended_count++;
     }
 }
 
@@ -132,7 +134,6 @@ bool http_sequence_begin(struct http_request *request)
 {
     struct http_conn *conn = request->conn;
     struct http_sequencer *sequencer = &conn->http->sequencer;
-    const uint32_t now_ms = (uint32_t)uv_now(conn->http->loop);
 
     if (http_is_repeatable(request)) {
         return true;
@@ -143,19 +144,48 @@ bool http_sequence_begin(struct http_request *request)
                          "this agent was paused");
         return false;
     }
-    if (conn->agent == NULL && conn->private.numbered.number == 0) {
-        sequencer_sweep(sequencer);
-        conn->private.numbered = (struct http_numbered){
-            .number = ++sequencer->number, .begun_ms = now_ms, .is_open = true};
-        TAILQ_INSERT_TAIL(&sequencer->open, conn, private.numbered.entry);
+    if (conn->agent != NULL || conn->private.numbered != NULL) {
+        return true;
     }
+    struct http_numbered *write = malloc(sizeof(*write));
+
+    if (write == NULL) {
+        http_reply_error(request, 500, "out of memory");
+        return false;
+    }
+    *write = (struct http_numbered){
+        .number = ++sequencer->number, .begun_ms = uv_now(conn->http->loop), .is_open = true};
+    sequencer_sweep(sequencer, write->begun_ms);
+    TAILQ_INSERT_TAIL(&sequencer->open, write, entry);
+    conn->private.numbered = write;
     return true;
+}
+
+void http_sequence_end_input(struct http_request *request)
+{
+    struct http_numbered *write = numbered_if_open(request);
+
+    if (write != NULL && !write->has_ended) {
+        write->has_ended = true;
+        request->conn->http->sequencer.ended_count++;
+    }
 }
 
 void http_sequence_end(struct http_request *request, unsigned status)
 {
-    if (request->private->numbered.is_open) {
-        numbered_close(request->conn, status == 0 || status >= 500);
+    struct http_numbered *write = numbered_if_open(request);
+
+    if (write != NULL) {
+        numbered_close(&request->conn->http->sequencer, write, status == 0 || status >= 500);
+    }
+}
+
+void http_sequence_finish(struct http_request *request)
+{
+    if (numbered_of(request) != NULL) {
+        http_sequence_end(request, request->private->status);
+        free(request->private->numbered);
+        request->private->numbered = NULL;
     }
 }
 
@@ -163,7 +193,7 @@ void http_sequence_refused(struct http_request *request)
 {
     struct http_sequencer *sequencer = &request->conn->http->sequencer;
 
-    if (!request->private->numbered.is_open) {
+    if (numbered_if_open(request) == NULL) {
         return;
     }
     /* This process has not given the write up, so the servers know its source from another one.
@@ -173,7 +203,7 @@ void http_sequence_refused(struct http_request *request)
               "this host was copied, or reverted to an earlier state");
     sequencer->source = random_uuid();
     while (!TAILQ_EMPTY(&sequencer->open)) {
-        numbered_close(TAILQ_FIRST(&sequencer->open), false);
+        numbered_close(sequencer, TAILQ_FIRST(&sequencer->open), false);
     }
 }
 
@@ -185,16 +215,14 @@ static struct slice sequencer_spare(struct http_sequencer *sequencer)
     const size_t bytes_max = SEQUENCE_SPARED_MAX * sizeof(uint32_t);
 
     buffer_clear(&sequencer->spared);
-    for (const struct http_conn *conn = TAILQ_FIRST(&sequencer->open);
-         conn != NULL && conn->private.numbered.number < sequencer->cut;
-         conn = TAILQ_NEXT(conn, private.numbered.entry)) {
-        buffer_put_u32(&sequencer->spared,
-                       (uint32_t)(sequencer->cut - conn->private.numbered.number));
+    for (const struct http_numbered *write = TAILQ_FIRST(&sequencer->open);
+         write != NULL && write->number < sequencer->cut; write = TAILQ_NEXT(write, entry)) {
+        buffer_put_u32(&sequencer->spared, (uint32_t)(sequencer->cut - write->number));
     }
     struct slice spared = buffer_slice(&sequencer->spared);
 
     while (spared.size > bytes_max) {
-        numbered_close(TAILQ_FIRST(&sequencer->open), true);
+        numbered_close(sequencer, TAILQ_FIRST(&sequencer->open), true);
         spared = slice_from(spared.data + sizeof(uint32_t), spared.size - sizeof(uint32_t));
     }
     return spared;
@@ -222,10 +250,10 @@ struct slice http_sequence_get(const struct http_request *request, struct buffer
     buffer_clear(&sequencer->encoded);
     if (request->conn->agent != NULL) {
         sequence_from_header(request, &sequencer->encoded);
-    } else if (request->private->numbered.number != 0) {
+    } else if (request->private->numbered != NULL) {
         const struct write_sequence sequence = {.source = sequencer->source,
                                                 .start = http->options.sequence_start,
-                                                .number = request->private->numbered.number,
+                                                .number = request->private->numbered->number,
                                                 .cut = sequencer->cut,
                                                 .spared = sequencer_spare(sequencer)};
 

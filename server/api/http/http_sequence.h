@@ -14,12 +14,11 @@
 /* The response header of a write that was refused because of its sequence. */
 #define HTTP_SUPERSEDED_HEADER "X-Proconsul-Superseded"
 
-/* A request's part. All members are private, and are zero unless the request is a write of this
- * agent's own client. */
+/* A write of this agent's own client. All members are private. */
 struct http_numbered {
-    TAILQ_ENTRY(http_conn) entry; /* In http_sequencer.open, if `is_open`. */
+    TAILQ_ENTRY(http_numbered) entry; /* In http_sequencer.open, if `is_open`. */
     uint64_t number;
-    uint32_t begun_ms; /* The low bits of uv_now. */
+    uint64_t begun_ms; /* uv_now */
     bool is_open;
     bool has_ended; /* The client has closed the connection, or its sending side. */
 };
@@ -29,11 +28,11 @@ struct http_sequencer {
     struct uuid source;
     uint64_t number; /* That of the latest write. */
     uint64_t cut;    /* One more than the highest number of a write that was given up. */
-    TAILQ_HEAD(, http_conn) open;  /* The writes whose result is awaited, oldest first. */
-    size_t ended_count;            /* How many of them have `has_ended`. */
-    struct buffer spared, encoded; /* Scratch buffers. */
-    uint64_t tick_due_ms;          /* When http_server_tick is due, or 0. By uv_hrtime. */
-    uint64_t resumed_ms;           /* When the last pause of this process ended, or 0. */
+    TAILQ_HEAD(, http_numbered) open; /* The writes whose result is awaited, oldest first. */
+    size_t ended_count;               /* How many of them have `has_ended`. */
+    struct buffer spared, encoded;    /* Scratch buffers. */
+    uint64_t tick_due_ms;             /* When http_server_tick is due, or 0. By uv_hrtime. */
+    uint64_t resumed_ms;              /* When the last pause of this process ended, or 0. */
 };
 
 void http_sequence_init(struct http_server *http);
@@ -41,7 +40,7 @@ void http_sequence_deinit(struct http_server *http);
 
 /* Call this before a request is handled or forwarded. Further calls change no number. Returns false
  * if it has responded instead, because the request is a write whose connection was closed during a
- * pause of this process. */
+ * pause of this process, or because memory has run out. */
 bool http_sequence_begin(struct http_request *request);
 /* Notes that the client's input has ended. */
 void http_sequence_end_input(struct http_request *request);
@@ -52,6 +51,8 @@ bool http_sequence_has_slow_write(const struct http_server *http);
 /* Notes that the client gets the HTTP status `status`, or no response if that is 0. Call it before
  * the client can learn of a failure. Only the first call for a request counts. */
 void http_sequence_end(struct http_request *request, unsigned status);
+/* Calls http_sequence_end for a request that has finished, and frees its number. */
+void http_sequence_finish(struct http_request *request);
 /* Notes that the servers have refused the write because of its sequence. Call it before
  * http_sequence_end. */
 void http_sequence_refused(struct http_request *request);

@@ -115,13 +115,19 @@ static bool write_is_permitted(struct http_request *request, struct slice comman
     return refusal == 0;
 }
 
-struct slice http_write_sequenced(const struct http_request *request, struct slice command,
-                                  struct buffer *out)
+struct slice http_write_sequence(const struct http_request *request, struct buffer *out)
 {
-    if (consensus_feature_level(request->conn->http->options.consensus) < FEATURE_LEVEL_1_4) {
-        return command;
-    }
-    const struct slice sequence = http_sequence_get(request, out);
+    return consensus_feature_level(request->conn->http->options.consensus) >= FEATURE_LEVEL_1_4
+               ? http_sequence_get(request, out)
+               : SLICE_EMPTY;
+}
+
+/* The result borrows from `command`, or from the empty buffer `out`. If memory runs out, it is
+ * empty, and the consensus module rejects it. */
+static struct slice write_add_sequence(const struct http_request *request, struct slice command,
+                                       struct buffer *out)
+{
+    const struct slice sequence = http_write_sequence(request, out);
 
     if (sequence.size > 0) {
         command_encode_sequenced(out, command, sequence);
@@ -136,7 +142,7 @@ static void write_submit(struct http_request *request, struct slice command,
     struct consensus *consensus = request->conn->http->options.consensus;
     const uint64_t sender = consensus_sender(&request->caller, http_is_from_patroni(request));
     struct buffer scratch = {0};
-    const struct slice sequenced = http_write_sequenced(request, command, &scratch);
+    const struct slice sequenced = write_add_sequence(request, command, &scratch);
 
     http_request_hold(request);
     if (command_importance(command) == COMMAND_IGNORED) {

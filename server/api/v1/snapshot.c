@@ -86,6 +86,7 @@ struct snapshot_request {
     struct consul_import import;
     bool may_open; /* set by ?without-acls: the restore may weaken the protection of the data */
     struct restore_options options;
+    struct buffer sequence;  /* of the request, whose client may be gone before the last command */
     bool reports_acls;       /* set by ?report-acls */
     bool needs_backup;       /* set by ?require-backup */
     struct backup *backup;   /* non-NULL while the current state is being saved */
@@ -132,6 +133,7 @@ static void snapshot_free(struct snapshot_request *snapshot)
     backup_free(snapshot->backup);
     file_close_later(snapshot->v1->loop, snapshot->fd);
     buffer_deinit(&snapshot->servers);
+    buffer_deinit(&snapshot->sequence);
     buffer_deinit(&snapshot->records);
     for (size_t i = 0; i < SNAPSHOT_CHUNKS_IN_FLIGHT; i++) {
         buffer_deinit(&snapshot->proposals[i].command);
@@ -451,7 +453,16 @@ static void restore_propose(struct snapshot_request *snapshot, enum command_rest
     buffer_clear(&proposal->command);
     command_encode_restore_with(&proposal->command, step, &snapshot->id,
                                 buffer_slice(&snapshot->records), record_count, snapshot->options);
-    proposal->command.failed |= snapshot->records.failed;
+    proposal->command.failed |= snapshot->records.failed || snapshot->sequence.failed;
+    if (step == COMMAND_RESTORE_FINISH && snapshot->sequence.size > 0 &&
+        !proposal->command.failed) {
+        struct buffer plain = proposal->command;
+
+        proposal->command = (struct buffer){0};
+        command_encode_sequenced(&proposal->command, buffer_slice(&plain),
+                                 buffer_slice(&snapshot->sequence));
+        buffer_deinit(&plain);
+    }
     restore_send(proposal);
 }
 
@@ -831,6 +842,7 @@ static void snapshot_handle(struct http_request *request)
     snapshot->import = consul_import_begin(snapshot->v1->config->datacenter);
     snapshot->may_open = param_is_on(request, "without-acls");
     snapshot->reports_acls = param_is_on(request, "report-acls");
+    buffer_append_slice(&snapshot->sequence, http_write_sequence(request, &snapshot->sequence));
     snapshot->needs_backup = param_is_on(request, "require-backup");
     snapshot->options.replaces_acls = param_is_on(request, "replace-acls");
     snapshot->unchecked = request->caller.unrestricted;

@@ -60,6 +60,23 @@ def test_a_failed_write_does_not_undo_a_later_one(ending):
         assert "Session" not in agent.get_json("/v1/kv/lock")[0]
 
 
+def test_an_abandoned_restore_does_not_undo_a_later_write():
+    with Site(3, PATIENT) as site:
+        with setting_up():
+            agent = site.start_agent()
+            agent.store("key", "saved")
+            snapshot = agent.request("GET", "/v1/snapshot")[2]
+            server = used_follower(agent)
+
+        with paused(server):
+            with pytest.raises(TRANSIENT_ERRORS):
+                agent.request("PUT", "/v1/snapshot", snapshot, timeout=0.5)
+            wait_for("another server", lambda: agent.get_json("/v1/kv/warm"))
+            agent.store("key", "later")
+        wait_for("the end of the restore", lambda: "the write was cancelled" in server.log())
+        assert agent.request("GET", "/v1/kv/key?raw")[2] == b"later"
+
+
 def send_write(connection, key, size=1):
     head = "PUT /v1/kv/%s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % (key, size)
     connection.sendall(head.encode() + b"v" * size)

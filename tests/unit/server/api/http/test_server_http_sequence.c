@@ -57,11 +57,11 @@ static bool write_apply(struct http_fixture *fixture, struct write *write)
 /* Makes the open writes so old that the end of their input counts. */
 static void age_writes(struct http_server *http)
 {
-    struct http_conn *conn;
+    struct http_numbered *write;
 
-    TAILQ_FOREACH(conn, &http->sequencer.open, private.numbered.entry)
+    TAILQ_FOREACH(write, &http->sequencer.open, entry)
     {
-        conn->private.numbered.begun_ms -= 1000;
+        write->begun_ms = 0;
     }
 }
 
@@ -128,11 +128,11 @@ static void test_a_write_may_overtake_one_that_was_half_closed_at_once(void **st
     write_begin(&relay->fixture, &first);
     write_half_close(&relay->fixture, relay->agent, &first);
     /* The next write must seem to follow at once, also on a busy machine. */
-    const uint32_t begun_ms = (uint32_t)uv_now(&relay->fixture.loop);
+    const uint64_t begun_ms = uv_now(&relay->fixture.loop);
 
-    TAILQ_FIRST(&relay->agent->sequencer.open)->private.numbered.begun_ms = begun_ms;
+    TAILQ_FIRST(&relay->agent->sequencer.open)->begun_ms = begun_ms;
     write_begin(&relay->fixture, &second);
-    const bool at_once = (uint32_t)uv_now(&relay->fixture.loop) - begun_ms < 100;
+    const bool at_once = uv_now(&relay->fixture.loop) - begun_ms < 100;
 
     assert_true(write_apply(&relay->fixture, &second));
     assert_true(write_apply(&relay->fixture, &first) || !at_once);

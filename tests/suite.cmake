@@ -180,6 +180,7 @@ proconsul_simulation(sim_site_size system site_sim --fault size --check voter,ex
 # Five servers with min_quorum, of which one is replaced while another is down.
 proconsul_simulation(sim_site_size_minimum system site_sim --fault size --check voter,exit,state --seed 9)
 proconsul_simulation(sim_site_size_full deep site_sim --fault size --check voter,exit,state --first 10 --seeds 15)
+proconsul_simulation(sim_site_removal system site_sim --fault removal --check voter,exit,state --seeds 3)
 proconsul_simulation(sim_site_acl deep site_sim --acl --rule on --first 25 --seeds 6)
 # In this seed, the agents still list a former server as alive after all servers were rebuilt.
 proconsul_simulation(sim_site_rebuilt deep site_sim --seed 1097)
@@ -227,6 +228,9 @@ set(doubt site_sim --fault doubt --rule on --layout dedicated)
 proconsul_simulation(sim_site_doubt system ${doubt} --seeds 1)
 proconsul_simulation(sim_site_doubt_files deep ${doubt} --setup files --acl --seeds 3)
 proconsul_simulation(sim_site_doubt_balancer deep ${doubt} --setup balancer --seeds 3)
+set(overdue site_sim --fault overdue --rule on --layout dedicated)
+proconsul_simulation(sim_site_overdue system ${overdue} --seeds 1)
+proconsul_simulation(sim_site_overdue_files deep ${overdue} --setup files --acl --first 2 --seeds 4)
 proconsul_simulation(sim_site_crowd deep site_sim --fault crowd --rule on --layout dedicated --seed 1)
 proconsul_site_fault(sim_site_change 2 --fault change)
 proconsul_simulation(sim_site_change_acl deep site_sim --fault change --acl --first 4 --seeds 9)

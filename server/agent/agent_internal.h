@@ -163,6 +163,7 @@ struct agent_service {
     uint64_t catalog_index;
     /* hash of the tags that the service had before a registration last changed them */
     uint64_t replaced_tags;
+    uint64_t configured_tags; /* hash of the tags in the configuration at its last load */
     /* Until this time, a delayed copy of an earlier write may put the old tags (`replaced_tags`)
      * back in the catalog, so the agent does not adopt those tags. */
     uint64_t stray_until_ms;
@@ -181,6 +182,9 @@ struct agent_service {
     /* The member has recently taken the lock, and is assumed to be read-only until this time unless
      * Patroni reports otherwise. */
     uint64_t promoting_until_ms;
+    /* What the member's responses have shown while it held the lock. A new registration keeps it.
+     */
+    enum patroni_readiness readiness;
 
     /* agent_promotion.c */
     struct agent_promotion *promotion; /* NULL unless the agent is watching a promotion */
@@ -603,7 +607,8 @@ bool agent_primary_keeps_check(const struct agent *agent, const struct catalog_c
  * because it would name a PostgreSQL server as the primary that may still be read-only. */
 bool agent_primary_is_early(const struct agent_check *check, struct slice output);
 /* Returns whether such a run must fail the check instead. Patroni's endpoints for the leader pass
- * because of the lock alone, and the response shows that PostgreSQL is not ready for that role. */
+ * because of the lock alone, and the responses show that PostgreSQL is not ready for that role. The
+ * service remembers this response, so call the function once for each run that passes. */
 bool agent_primary_is_unready(const struct agent_check *check, struct slice output);
 
 /* --- agent_sender.c --- */
@@ -689,6 +694,10 @@ uint64_t agent_resync_watch(struct agent *agent);
  * catalog does not have the registration yet, and remembers the old tags, so that the agent does
  * not adopt them from the catalog again (EnableTagOverride). */
 void agent_tags_registered(struct agent_service *service, const struct buffer *encoded);
+/* Call it before `encoded`, a record from the configuration, replaces the service's. With
+ * EnableTagOverride, a reload is no new registration of the tags unless they were edited. In that
+ * case, puts the service's present tags into `encoded`, and returns true. */
+bool agent_tags_reloaded(struct agent_service *service, struct buffer *encoded);
 /* Records that the catalog has received the service's last registration. */
 void agent_tags_confirmed(struct agent *agent, struct agent_service *service);
 /* Applies EnableTagOverride: adopts the tags of the catalog's record `theirs` if someone set them

@@ -220,6 +220,10 @@ static int config_check_duration(const struct config_location *location, const c
     struct errmsg reason;
     int64_t ns;
 
+    if (json_is_number(value)) {
+        (void)config_wrong_type(location, path, "string", value, &reason);
+        return errmsg_set(err, -1, "%.300s: " DURATION_LACKS_UNIT, reason.text);
+    }
     if (!json_is_string(value)) {
         return config_wrong_type(location, path, "string", value, err);
     }
@@ -778,8 +782,7 @@ int config_settings_read(struct config_settings *settings, const char *name, str
         config_read_section(settings, &location, "", root, 0, err);
     } else if (root != NULL && !json_is_null(root)) {
         rc = errmsg_set(err, -1, "failed to parse %s: expected an object, got '%s'%s", name,
-                        config_type_name(root),
-                        json_is_string(root) ? ". A template may have encoded it twice" : "");
+                        config_type_name(root), json_is_string(root) ? TEXT_ENCODED_TWICE : "");
     }
     json_decref(settings->positions);
     json_decref(settings->assigned);

@@ -103,9 +103,9 @@ struct http_route {
     /* Returns true if an object with this name exists. The HTTP server calls it for a path that
      * contains "//", "." or ".." segments. Consul always redirects such a path to its cleaned form,
      * so an object with a name like "http://host/" can never be requested by name. Proconsul serves
-     * the path if the object exists, and redirects it otherwise. If this callback is NULL, such
-     * paths are always redirected. `txn` is NULL on a client agent. If it fails, the client gets
-     * status 500. */
+     * the path if the object exists, and redirects it otherwise. A path with an unprintable
+     * character is likewise served or refused. NULL means that nothing exists. `txn` is NULL on a
+     * client agent. If it fails, the client gets status 500. */
     bool (*exists)(const struct http_request *request, struct store_txn *txn,
                    enum caller_resource resource, struct slice name);
     /* Optional check that runs before the body is read, so that a client need not send a body for a
@@ -730,12 +730,10 @@ struct journal_entry http_journal_origin(const struct http_request *request);
  * that fails, this module responds itself and does not call `done`. */
 bool http_write_propose(struct http_request *request, struct slice command,
                         consensus_propose_done done);
-/* Returns the form of `command` that cannot be applied once the request has failed and a later
- * write through its agent has succeeded. http_write_propose calls this itself. The result borrows
- * from `command`, or from the empty buffer `out`, which the caller frees. If memory runs out, the
- * result is empty, and the consensus module rejects it. */
-struct slice http_write_sequenced(const struct http_request *request, struct slice command,
-                                  struct buffer *out);
+/* Returns the request's sequence for command_encode_sequenced, or an empty slice if it has none.
+ * http_write_propose adds it by itself. The request must not have been cancelled. The result is
+ * valid until the next call. If memory runs out, sets out->failed in the caller's message `out`. */
+struct slice http_write_sequence(const struct http_request *request, struct buffer *out);
 /* Authorizes `command` and proposes a copy of it to Raft. On success, calls `done` on the event
  * loop, and `done` must respond. If `done` is NULL, the response is `true` or `false` according to
  * result->ok.

@@ -1,4 +1,4 @@
-/* Parses the names and values that Patroni writes (patroni/dcs/consul.py, versions 3 and 4). */
+/* Parses the names and values that Patroni writes (patroni/dcs/consul.py, versions 3 to 5). */
 
 #include "server/state/patroni/patroni.h"
 
@@ -214,11 +214,6 @@ uint64_t patroni_version_parse(struct slice version)
 bool patroni_predates(uint64_t version, uint64_t release)
 {
     return version != 0 && version < release;
-}
-
-uint64_t patroni_member_version(struct slice value)
-{
-    return patroni_version_parse(patroni_json_find(value, "version"));
 }
 
 struct slice patroni_member_address(struct slice value)

@@ -19,26 +19,12 @@ enum {
 
 bool patroni_api_is_promoted(struct slice body)
 {
-    return patroni_json_number(patroni_json_get(patroni_json_get(body, "xlog"), "location")) > 0;
+    return patroni_report_parse(body).write_position > 0;
 }
 
 bool patroni_api_is_replica(struct slice body)
 {
     return patroni_json_is(patroni_json_get(body, "role"), "replica");
-}
-
-static enum patroni_role role_of(struct slice value)
-{
-    if (patroni_json_is(value, "replica demoted")) {
-        return PATRONI_ROLE_REPLICA;
-    }
-    if (patroni_json_is(value, "primary master")) {
-        return PATRONI_ROLE_PRIMARY;
-    }
-    if (patroni_json_is(value, "standby_leader")) {
-        return PATRONI_ROLE_STANDBY_LEADER;
-    }
-    return PATRONI_ROLE_UNKNOWN;
 }
 
 bool patroni_api_url_asks_leader(struct slice url)
@@ -55,19 +41,41 @@ bool patroni_api_url_asks_leader(struct slice url)
            patroni_json_is(url, "primary master read-write leader standby-leader standby_leader");
 }
 
-enum patroni_readiness patroni_api_readiness(struct slice body)
+enum patroni_readiness patroni_api_readiness(struct slice body, enum patroni_readiness before)
 {
-    const struct slice state = patroni_json_get(body, "state");
+    const struct patroni_report report = patroni_report_parse(body);
 
-    if (patroni_api_is_promoted(body)) {
+    if (report.write_position > 0) {
         return PATRONI_READY;
     }
-    if (role_of(patroni_json_get(body, "role")) == PATRONI_ROLE_REPLICA ||
-        patroni_json_is(state, "crashed")) {
-        return PATRONI_UNPROMOTED;
+    /* Patroni replaces the role "promoted" once it has seen the end of the recovery. */
+    if (report.role == PATRONI_ROLE_REPLICA || report.role == PATRONI_ROLE_DEMOTED ||
+        report.role == PATRONI_ROLE_PROMOTED) {
+        return PATRONI_UNREADY;
     }
-    return patroni_json_is(state, "starting restarting stopping stopped") ? PATRONI_STARTING
-                                                                          : PATRONI_READY;
+    switch (report.state) {
+    case PATRONI_PG_CRASHED:
+        return PATRONI_UNREADY;
+    case PATRONI_PG_FAILED: /* A standby leader that has failed to stop still answers the query. */
+        return report.started_at.size > 0 ? PATRONI_READY : PATRONI_UNREADY;
+    case PATRONI_PG_UNRESPONSIVE:
+        return before == PATRONI_UNREADY ? PATRONI_UNREADY : PATRONI_UNQUERIED;
+    case PATRONI_PG_STARTING:
+    case PATRONI_PG_RESTARTING:
+    case PATRONI_PG_STOPPING:
+    case PATRONI_PG_STOPPED:
+        /* The state "crashed" is often too short for a check. A start that follows a failed query
+         * shows the crash too. */
+        return before == PATRONI_UNREADY || before == PATRONI_UNQUERIED ? PATRONI_UNREADY
+                                                                        : PATRONI_STARTING;
+    case PATRONI_PG_RUNNING:
+    case PATRONI_PG_BOOTSTRAPPING:
+    case PATRONI_PG_CLONING:
+    case PATRONI_PG_UNKNOWN: /* The body may be cut off, or not be Patroni's, so the status decides.
+                              */
+        break;
+    }
+    return PATRONI_READY;
 }
 
 struct patroni_identity patroni_api_identity(struct slice text)
@@ -128,12 +136,14 @@ enum patroni_match patroni_api_report(bool passed, struct slice body, struct sli
     if (match != PATRONI_MATCH_SAME) {
         return match;
     }
+    const struct patroni_report report = patroni_report_parse(body);
+
     *out = (struct patroni_leadership){
-        .role = role_of(patroni_json_get(body, "role")),
+        .role = report.role == PATRONI_ROLE_DEMOTED ? PATRONI_ROLE_REPLICA : report.role,
         .has_lock = passed,
-        .running = patroni_json_is(patroni_json_get(body, "state"), "running"),
-        .paused = patroni_json_truthy(patroni_json_get(body, "pause")),
-        .timeline = patroni_json_number(patroni_json_get(body, "timeline"))};
+        .running = report.state == PATRONI_PG_RUNNING,
+        .paused = report.paused != TRISTATE_NO,
+        .timeline = report.timeline};
     return PATRONI_MATCH_SAME;
 }
 
@@ -226,13 +236,20 @@ bool patroni_standbys_match(struct slice standbys, struct slice name)
     return false;
 }
 
-struct slice patroni_api_senders(struct slice body, uint64_t *position)
+uint64_t patroni_senders_position(const struct patroni_report *body)
 {
-    const bool standby = patroni_json_is(patroni_json_find(body, "role"), "standby_leader");
+    return body->role == PATRONI_ROLE_STANDBY_LEADER ? body->replay.received : body->write_position;
+}
 
-    *position = patroni_json_number(patroni_json_find(patroni_json_find(body, "xlog"),
-                                                      standby ? "received_location" : "location"));
-    return patroni_json_find(body, "replication");
+static enum patroni_sync_state sync_state_of(struct slice value)
+{
+    if (patroni_json_is(value, "sync quorum")) {
+        return PATRONI_SENDER_SYNC;
+    }
+    if (patroni_json_is(value, "potential")) {
+        return PATRONI_SENDER_POTENTIAL;
+    }
+    return patroni_json_is(value, "async") ? PATRONI_SENDER_ASYNC : PATRONI_SENDER_UNKNOWN;
 }
 
 bool patroni_api_next_sender(struct slice *rows, struct patroni_sender *sender)
@@ -242,7 +259,7 @@ bool patroni_api_next_sender(struct slice *rows, struct patroni_sender *sender)
             sender->name = patroni_json_text(patroni_json_find(row, "application_name"));
             sender->garbled = sender->name.size == 0 || search(sender->name, "?") != NULL ||
                               sender->name.size >= APPLICATION_NAME_BYTES_MAX;
-            sender->sync_state = patroni_json_find(row, "sync_state");
+            sender->sync_state = sync_state_of(patroni_json_find(row, "sync_state"));
             return true;
         }
     }
@@ -263,13 +280,9 @@ struct slice patroni_check_body(struct slice output)
     return valid ? body : SLICE_EMPTY;
 }
 
-struct patroni_replay patroni_api_replay(struct slice body)
+static struct patroni_report check_report(struct slice output)
 {
-    const struct slice xlog = patroni_json_find(body, "xlog");
-
-    return (struct patroni_replay){
-        .received = patroni_json_number(patroni_json_find(xlog, "received_location")),
-        .replayed = patroni_json_number(patroni_json_find(xlog, "replayed_location"))};
+    return patroni_report_parse(patroni_check_body(output));
 }
 
 uint64_t patroni_replay_backlog(struct patroni_replay replay)
@@ -293,17 +306,17 @@ bool patroni_replay_is_due(struct patroni_replay replay)
 
 bool patroni_check_is_blocked(struct slice earlier, struct slice later, bool was_blocked)
 {
-    const struct patroni_replay before = patroni_api_replay(patroni_check_body(earlier));
+    const struct patroni_replay before = check_report(earlier).replay;
 
     return (was_blocked || patroni_replay_is_due(before)) &&
-           patroni_api_replay(patroni_check_body(later)).replayed == before.replayed;
+           check_report(later).replay.replayed == before.replayed;
 }
 
 bool patroni_check_is_late(struct slice output, uint64_t now_ms, struct patroni_replay_goal *goal)
 {
     /* Patroni's check runs every 5 s, and its next run must count even if it is a little early. */
     enum { LATE_MS = 4500 };
-    const struct patroni_replay replay = patroni_api_replay(patroni_check_body(output));
+    const struct patroni_replay replay = check_report(output).replay;
 
     if (patroni_replay_backlog(replay) == 0) {
         *goal = (struct patroni_replay_goal){0};
@@ -321,19 +334,25 @@ bool patroni_check_is_late(struct slice output, uint64_t now_ms, struct patroni_
 
 bool patroni_check_delays_nobody(struct slice output)
 {
-    const struct slice body = patroni_check_body(output);
+    const struct patroni_report body = check_report(output);
 
-    return patroni_json_truthy(patroni_json_find(patroni_json_find(body, "tags"), "nofailover")) &&
-           !patroni_json_truthy(patroni_json_find(body, "sync_standby")) &&
-           !patroni_json_truthy(patroni_json_find(body, "quorum_standby"));
+    return body.nofailover == TRISTATE_YES && !body.synchronous;
+}
+
+enum patroni_contact patroni_body_contact(const struct patroni_report *body)
+{
+    if (body->text.size == 0 || body->state == PATRONI_PG_RUNNING) {
+        return PATRONI_RESPONDS;
+    }
+    return body->state == PATRONI_PG_UNKNOWN ? PATRONI_SILENT : PATRONI_DOWN;
 }
 
 enum patroni_contact patroni_check_contact(struct slice output)
 {
-    const struct slice state = patroni_json_find(patroni_check_body(output), "state");
+    const struct patroni_report body = check_report(output);
 
-    if (state.size > 0) {
-        return patroni_json_is(state, "running") ? PATRONI_RESPONDS : PATRONI_DOWN;
+    if (body.text.size > 0) {
+        return patroni_body_contact(&body);
     }
     if (search(output, "deadline exceeded") != NULL || search(output, "i/o timeout") != NULL ||
         search(output, "no route to host") != NULL) {
@@ -344,35 +363,34 @@ enum patroni_contact patroni_check_contact(struct slice output)
 
 uint64_t patroni_check_digest(struct slice output, bool with_backlog)
 {
-    const struct slice body = patroni_check_body(output);
+    const struct patroni_report body = check_report(output);
     const struct patroni_identity member = patroni_api_identity(output);
     uint64_t digest = hash_slice(hash_slice(HASH_INITIAL, member.scope), member.name);
     struct patroni_sender sender;
-    uint64_t position;
 
     /* The agent has replaced the response of another member with that member's identity. */
-    if (body.size == 0 && member.scope.size > 0) {
+    if (body.text.size == 0 && member.scope.size > 0) {
         return digest;
     }
     /* The first failure of a replica's check may be a reset connection, which proves nothing. */
-    if (body.size == 0) {
+    if (body.text.size == 0) {
         return search(output, "/replica\"") != NULL ? patroni_check_contact(output) : 0;
     }
-    struct slice rows = patroni_api_senders(body, &position);
+    const uint64_t position = patroni_senders_position(&body);
+    struct slice rows = body.senders;
 
-    digest = hash_slice_nocase(digest, patroni_json_find(body, "state"));
-    digest = hash_slice_nocase(digest, patroni_json_find(body, "role"));
-    digest = hash_step(digest, patroni_json_truthy(patroni_json_find(body, "watchdog_failed")));
+    digest = hash_slice_nocase(digest, body.state_name);
+    digest = hash_slice_nocase(digest, body.role_name);
+    digest = hash_step(digest, body.watchdog_failed);
     digest = hash_step(digest, position > 0);
     /* The digest changes whenever the backlog doubles or halves. */
-    for (uint64_t backlog = patroni_replay_backlog(patroni_api_replay(body));
+    for (uint64_t backlog = patroni_replay_backlog(body.replay);
          with_backlog && backlog >= BACKLOG_BYTES_MIN; backlog /= 2) {
         digest = hash_step(digest, 1);
     }
     /* A sum does not depend on the order of the rows. */
     while (position > 0 && patroni_api_next_sender(&rows, &sender)) {
-        digest +=
-            hash_slice_nocase(hash_slice_nocase(HASH_INITIAL, sender.sync_state), sender.name);
+        digest += hash_slice_nocase(hash_step(HASH_INITIAL, sender.sync_state), sender.name);
     }
     return digest;
 }

@@ -21,12 +21,14 @@ bool patroni_api_url_asks_leader(struct slice url);
 
 /* How far the holder of the lock is from serving as a primary or a standby leader. */
 enum patroni_readiness {
-    PATRONI_READY, /* Nothing shows the contrary. Patroni may be unable to query a busy server. */
-    PATRONI_STARTING,   /* PostgreSQL is not up, and may start in either role. */
-    PATRONI_UNPROMOTED, /* It is a replica, or will start as one after a crash. */
+    PATRONI_READY,     /* Nothing shows the contrary. */
+    PATRONI_UNQUERIED, /* Patroni cannot query PostgreSQL, which may merely be busy. */
+    PATRONI_STARTING,  /* PostgreSQL is not up, and may be restarting in the same role. */
+    PATRONI_UNREADY,   /* It has crashed or been a replica, and has not run as the leader since. */
 };
-/* Returns what the body of the holder's response shows. */
-enum patroni_readiness patroni_api_readiness(struct slice body);
+/* Returns what the body of the holder's response shows. `before` is the result for its previous
+ * response, or PATRONI_READY if there is none. */
+enum patroni_readiness patroni_api_readiness(struct slice body, enum patroni_readiness before);
 
 /* Returns true if every commit waits for all of `standbys`, the list in a cluster's "sync" key.
  * PostgreSQL must report each of them as "sync", and no replica that could take its place. Patroni
@@ -70,20 +72,24 @@ struct patroni_leadership {
 enum patroni_match patroni_api_report(bool passed, struct slice body, struct slice leader_key,
                                       struct slice member, struct patroni_leadership *out);
 
+enum patroni_sync_state {
+    PATRONI_SENDER_UNKNOWN,
+    PATRONI_SENDER_ASYNC,
+    PATRONI_SENDER_POTENTIAL,
+    PATRONI_SENDER_SYNC, /* "sync" or "quorum" */
+};
 /* A row of pg_stat_replication for a standby that is streaming. */
 struct patroni_sender {
     struct slice name;
-    struct slice sync_state; /* a JSON value */
+    enum patroni_sync_state sync_state;
     bool garbled; /* PostgreSQL may have cut off the name, or replaced characters in it. */
 };
-/* Returns the rows of pg_stat_replication in the body of a primary or a standby leader, and sets
- * `*position` to its WAL position. For any other body, the position is 0. */
-struct slice patroni_api_senders(struct slice body, uint64_t *position);
+/* Returns the WAL position of a primary or a standby leader at the time of body->senders. For any
+ * other member, it returns 0. */
+uint64_t patroni_senders_position(const struct patroni_report *body);
 /* Takes the next standby that is streaming from `*rows`. Returns false if there is none. */
 bool patroni_api_next_sender(struct slice *rows, struct patroni_sender *sender);
 
-/* Reads the positions in the body of a replica. */
-struct patroni_replay patroni_api_replay(struct slice body);
 /* Returns the bytes that have been received, but not replayed. */
 uint64_t patroni_replay_backlog(struct patroni_replay replay);
 /* Returns true if a complete WAL record has been received, but not replayed. A small backlog that
@@ -106,10 +112,12 @@ bool patroni_check_delays_nobody(struct slice output);
 enum patroni_contact {
     PATRONI_RESPONDS, /* Nothing shows the contrary. */
     PATRONI_DOWN,     /* Its host responds, but Patroni or PostgreSQL is not running. */
-    PATRONI_SILENT,
+    PATRONI_SILENT,   /* There is no response, or its state is unclear. */
 };
 /* Returns Patroni's complete response in the `output` of an HTTP check, or an empty slice. */
 struct slice patroni_check_body(struct slice output);
+/* Returns what a member's response shows about it. */
+enum patroni_contact patroni_body_contact(const struct patroni_report *body);
 /* Returns what the `output` of a failed check shows about a member. A check also fails for a
  * healthy member, for example with the tag noloadbalance or an untrusted certificate. */
 enum patroni_contact patroni_check_contact(struct slice output);

@@ -180,12 +180,25 @@ struct patroni_config patroni_config_parse(struct slice text)
     return config;
 }
 
+bool patroni_config_is_synchronous(const struct patroni_config *config)
+{
+    return config->sync_mode == PATRONI_SYNC_ON || config->sync_mode == PATRONI_SYNC_QUORUM;
+}
+
 static const char *config_rejected(const struct patroni_config *config, uint64_t version)
 {
     if (config->rejected == NULL && patroni_predates(version, PATRONI_VERSION(4, 0, 0))) {
         return config->rejected_by_3;
     }
     return config->rejected;
+}
+
+bool patroni_config_modes_are_unclear(const struct patroni_config *config, uint64_t version)
+{
+    /* Patroni 3.0 also keeps its earlier maximum_lag_on_failover. */
+    return config->unclear_mode != NULL || config->standby == TRISTATE_UNCLEAR ||
+           (patroni_predates(version, PATRONI_VERSION(4, 0, 0)) &&
+            config_rejected(config, version) != NULL);
 }
 
 /* --- timeouts --- */

@@ -40,11 +40,16 @@ struct patroni_config {
 };
 struct patroni_config patroni_config_parse(struct slice text);
 
+/* Returns true if synchronous_mode is known to be on or quorum. */
+bool patroni_config_is_synchronous(const struct patroni_config *config);
+
 /* In the following functions, `version` is the PATRONI_VERSION of the member concerned. 0 stands
  * for the latest release. */
 
 /* Returns the name of a setting that is unclear, or NULL if there is none. */
 const char *patroni_config_unclear(const struct patroni_config *config, uint64_t version);
+/* Returns true if that concerns more than the timeouts and the parameters. */
+bool patroni_config_modes_are_unclear(const struct patroni_config *config, uint64_t version);
 
 struct patroni_timeouts {
     /* Patroni runs with other values, which are unknown. The fields are then the greater of the

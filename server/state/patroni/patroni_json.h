@@ -8,14 +8,19 @@
  * A "value" is the JSON text of a value, including its quotes or brackets. An empty slice stands
  * for a missing value.
  *
+ * Only server/state uses this header. Other rules use the structs of patroni_config.h,
+ * patroni_report.h and patroni_keys.h. The state machine keeps lookups of its own, because it must
+ * apply old entries as it did when they were written.
+ *
  * The lookups agree on whatever Patroni writes itself. They differ on text that is cut off, and on
  * names that are repeated or escaped. A new rule chooses as follows:
  * - If a missing value permits something, such as ending a lock early, use patroni_json_get or
  *   patroni_json_get_nocase, and treat PATRONI_JSON_UNCLEAR as a refusal.
  * - If only the start of the text is kept or worth reading, use patroni_json_get_first.
- * - If the rule must follow Patroni even for such names, use patroni_json_get_last.
+ * - If the rule must follow Patroni even for such names, use patroni_json_read or
+ *   patroni_json_get_last.
  * - Use patroni_json_find only if a wrong value can neither end a lock nor name a primary. That
- *   holds for diagnostics, the journal and the replicas' levels.
+ *   holds for the journal and the rows of pg_stat_replication.
  * Changing the lookup of a rule in the state machine needs a new feature level. */
 
 #include <stdbool.h>
@@ -64,8 +69,6 @@ uint64_t patroni_json_number(struct slice value);
 /* Sets `*out` to the whole part of a number, or of a string with a decimal integer. Returns false
  * and leaves it alone for anything else. The result's magnitude is at most INT64_MAX / 4. */
 bool patroni_json_whole(struct slice value, int64_t *out);
-/* Like patroni_json_number, but accepts a minus sign, and returns `otherwise` on an error. */
-int64_t patroni_json_integer(struct slice value, int64_t otherwise);
 /* Returns the milliseconds in a PostgreSQL parameter such as 5000, "5s" or "0.5 min". Returns 0 for
  * a missing or invalid value. Use it only for diagnostics. */
 double patroni_json_milliseconds(struct slice value);

@@ -4,23 +4,35 @@
 
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_report.h"
 
 enum { SESSION_KEYS_MAX = 2 }; /* Patroni's session holds its member key and the leader key. */
 
 /* The upper half of a system identifier is the Unix time of initdb. This one is from 2004. */
 #define SYSTEM_ID_MIN (UINT64_C(1) << 62)
 
-bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suffix)
+bool patroni_plain_key(struct slice key, struct slice *prefix)
 {
     const struct slice suffixes[] = {SLICE_LITERAL("/optime/leader"),
                                      SLICE_LITERAL("/failsafe"),
-                                     PATRONI_LEADER,
                                      PATRONI_INITIALIZE,
                                      PATRONI_CONFIG,
                                      PATRONI_STATUS,
                                      PATRONI_SYNC,
                                      PATRONI_FAILOVER,
                                      PATRONI_HISTORY};
+
+    for (size_t i = 0; i < ARRAY_COUNT(suffixes); i++) {
+        *prefix = key;
+        if (slice_take_suffix(prefix, suffixes[i])) {
+            return true;
+        }
+    }
+    return false;
+}
+
+bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suffix)
+{
     const char *slash = memrchr(key.data, '/', key.size);
 
     if (slash == NULL) {
@@ -28,13 +40,10 @@ bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suf
     }
     *prefix = slice_from(key.data, (size_t)(slash + 1 - key.data));
     /* A member may be called "sync", but "service/members/sync" is of the cluster "members". */
-    bool found = slice_take_suffix(prefix, PATRONI_MEMBERS) &&
-                 !slice_equal(*prefix, SLICE_LITERAL("service"));
+    const bool member = slice_take_suffix(prefix, PATRONI_MEMBERS) &&
+                        !slice_equal(*prefix, SLICE_LITERAL("service"));
+    const bool found = member || patroni_plain_key(key, prefix) || patroni_leader_key(key, prefix);
 
-    for (size_t i = 0; !found && i < ARRAY_COUNT(suffixes); i++) {
-        *prefix = key;
-        found = slice_take_suffix(prefix, suffixes[i]);
-    }
     *suffix = slice_from(key.data + prefix->size, key.size - prefix->size);
     return found;
 }
@@ -114,6 +123,17 @@ bool patroni_member_find(struct store_txn *txn, struct slice prefix, struct slic
     }
     *out = (struct patroni_member){.value = value, .node = session.node};
     return true;
+}
+
+uint64_t patroni_holder_version(struct store_txn *txn, struct slice prefix)
+{
+    struct kv_entry leader, member;
+
+    if (!patroni_find(txn, prefix, PATRONI_LEADER, SLICE_EMPTY, &leader) ||
+        !patroni_find(txn, prefix, PATRONI_MEMBERS, leader.value, &member)) {
+        return 0;
+    }
+    return patroni_report_parse(patroni_head(member.value)).version;
 }
 
 /* Returns true if `key` is the key of a running member, and either that key or the cluster's

@@ -84,6 +84,9 @@ static void read_tags(struct patroni_report *report)
     if (patroni_predates(report->version, PATRONI_VERSION(3, 2, 0))) {
         tags[PRIORITY] = SLICE_EMPTY;
     }
+    if (patroni_predates(report->version, PATRONI_VERSION(4, 1, 0))) {
+        tags[SYNC_PRIORITY] = SLICE_EMPTY;
+    }
     (void)patroni_json_whole(tags[PRIORITY], &report->priority); /* Patroni ignores a bad one. */
     report->nofailover = tag_excludes(tags[NOFAILOVER], tags[PRIORITY]);
     report->nosync = tag_excludes(tags[NOSYNC], tags[SYNC_PRIORITY]);
@@ -193,6 +196,14 @@ struct patroni_report patroni_report_parse(struct slice text)
         read_xlog(&report, values[XLOG]);
     }
     return report;
+}
+
+struct slice patroni_head(struct slice text)
+{
+    enum { HEAD_BYTES = 4096 };
+
+    text.size = min_u64(text.size, HEAD_BYTES);
+    return text;
 }
 
 bool patroni_report_leads(const struct patroni_report *report)

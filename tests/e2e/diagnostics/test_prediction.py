@@ -127,6 +127,8 @@ def test_the_prediction_agrees_with_the_recorded_outcomes_of_real_patroni():
     [
         ("plain", {}, {}, "yes yes maybe", ""),
         ("paused", {"pause": True}, {}, "yes no no", ""),
+        ("typo", {"ttl": "20s"}, {}, "unknown unknown unknown", "unclear-setting"),
+        ("new-state", {}, {"state": "dozing"}, "unknown unknown unknown", "unclear-member"),
         ("promoting", {}, {"role": "promoted"}, "no yes maybe", "promoting"),
         (
             "read-only",
@@ -154,6 +156,13 @@ def test_the_state_of_the_leader(server, name, config, report, expected, problem
     primary.write("kv/%s/sync" % primary.prefix, leader="gone", sync_standby="pg1")
     primary.report(**{"role": "primary"} | LEADER | report)
     assert (predicted(primary), problems(primary)) == (expected, problem)
+
+
+def test_a_holder_that_runs_as_a_replica_cannot_commit(server):
+    primary, _ = healthy(server, "recovering")
+    write_check(primary, '{"state": "unknown", "role": "promoted"}')
+    primary.report("replica", **LEADER)
+    assert problems(primary) == "promoting"
 
 
 def test_waiting_commits_cannot_be_dismissed(server):

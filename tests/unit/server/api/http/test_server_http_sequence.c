@@ -57,11 +57,11 @@ static bool write_apply(struct http_fixture *fixture, struct write *write)
 /* Makes the open writes so old that the end of their input counts. */
 static void age_writes(struct http_server *http)
 {
-    struct http_conn *conn;
+    struct http_numbered *write;
 
-    TAILQ_FOREACH(conn, &http->sequencer.open, private.numbered.entry)
+    TAILQ_FOREACH(write, &http->sequencer.open, entry)
     {
-        conn->private.numbered.begun_ms -= 1000;
+        write->begun_ms = 0;
     }
 }
 
@@ -128,11 +128,11 @@ static void test_a_write_may_overtake_one_that_was_half_closed_at_once(void **st
     write_begin(&relay->fixture, &first);
     write_half_close(&relay->fixture, relay->agent, &first);
     /* The next write must seem to follow at once, also on a busy machine. */
-    const uint32_t begun_ms = (uint32_t)uv_now(&relay->fixture.loop);
+    const uint64_t begun_ms = uv_now(&relay->fixture.loop);
 
-    TAILQ_FIRST(&relay->agent->sequencer.open)->private.numbered.begun_ms = begun_ms;
+    TAILQ_FIRST(&relay->agent->sequencer.open)->begun_ms = begun_ms;
     write_begin(&relay->fixture, &second);
-    const bool at_once = (uint32_t)uv_now(&relay->fixture.loop) - begun_ms < 100;
+    const bool at_once = uv_now(&relay->fixture.loop) - begun_ms < 100;
 
     assert_true(write_apply(&relay->fixture, &second));
     assert_true(write_apply(&relay->fixture, &first) || !at_once);
@@ -241,7 +241,7 @@ static void test_the_records_are_limited_and_the_recent_ones_stay(void **state)
     const uint64_t size = store_size_get(&txn);
 
     for (uint64_t index = 0; index < COUNT; index++) {
-        struct sequence sequence = {.start = 2, .number = 1};
+        struct write_sequence sequence = {.start = 2, .number = 1};
 
         for (size_t i = 0; i < UUID_BYTES; i++) {
             sequence.source.bytes[i] = (uint8_t)(rand_r(&seed) >> 8);
@@ -252,7 +252,7 @@ static void test_the_records_are_limited_and_the_recent_ones_stay(void **state)
     assert_int_equal(store_table_count(&txn, STORE_SEQUENCE), SEQUENCE_RECORDS_MAX);
     assert_int_equal(store_size_get(&txn), size);
     for (size_t i = 0; i < RECENT; i++) {
-        assert_false(sequence_admit(&txn, COUNT, &(struct sequence){recent[i], .start = 1}));
+        assert_false(sequence_admit(&txn, COUNT, &(struct write_sequence){recent[i], .start = 1}));
     }
     assert_true(store_ok(&txn));
     store_write_abort(&txn);

@@ -61,6 +61,7 @@ int agent_new(const struct agent_options *options, struct agent **out, struct er
     agent->open_files = options->open_files;
     agent->catalog = options->catalog;
     agent->own_tls = options->tls;
+    agent->check_cas = options->check_cas;
     agent->on_synced = options->on_synced;
     agent->on_unsynced = options->on_unsynced;
     agent->context = options->context;

@@ -77,6 +77,8 @@ struct agent_options {
     /* Points to the agent's current TLS context, which checks use if enable_agent_tls_for_checks is
      * set. It may be NULL if that key is never set. */
     struct tls_context *const *tls;
+    /* Points to the current context with the CAs of check_ca_file. Either pointer may be NULL. */
+    struct tls_context *const *check_cas;
     struct agent_catalog catalog;
     /* Called on the event loop when the catalog has caught up with this node's services and check
      * results, after startup, agent_resync() or on_unsynced. May be NULL. */

@@ -347,7 +347,7 @@ struct probe_spec agent_check_probe_spec(const struct agent_check *check)
         .timeout_ms = timeout_ms == 0 ? AGENT_CHECK_TIMEOUT_MS_DEFAULT : timeout_ms,
         .output_bytes_max = agent_check_output_bytes_max(check),
         .disable_redirects = check->spec.disable_redirects,
-        .tls = check->agent->uses_own_tls ? *check->agent->own_tls : check->agent->tls,
+        .tls = agent_tls_current(check->agent),
         .tls_skip_verify = check->spec.tls_skip_verify,
         .tls_server_name = agent_check_server_name(check),
     };

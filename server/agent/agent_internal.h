@@ -278,7 +278,8 @@ struct agent {
     bool discard_output;
     struct agent_scripts scripts;
     struct tls_context *tls; /* system CA certificates for HTTPS checks; NULL until loaded */
-    struct tls_context *const *own_tls; /* agent_options.tls */
+    struct tls_context *const *own_tls;   /* agent_options.tls */
+    struct tls_context *const *check_cas; /* agent_options.check_cas */
     bool uses_own_tls; /* enable_agent_tls_for_checks: checks use `own_tls` instead of `tls` */
     struct agent_tls_work *tls_work; /* the job that is loading the CA certificates, or NULL */
     bool tls_ready;     /* Loading the CA certificates has finished. If it failed, `tls` is NULL. */
@@ -657,6 +658,8 @@ bool agent_promotion_replaces(const struct agent_check *check);
 /* Returns whether the CA certificates for HTTPS checks have been loaded. If not, starts loading
  * them on a worker thread. */
 bool agent_tls_prepare(struct agent *agent);
+/* Returns the context for checks, or NULL if it has not been loaded. */
+struct tls_context *agent_tls_current(const struct agent *agent);
 void agent_tls_free(struct agent *agent);
 
 /* --- agent_alias.c --- */

@@ -59,12 +59,19 @@ bool agent_tls_prepare(struct agent *agent)
     return false;
 }
 
+struct tls_context *agent_tls_current(const struct agent *agent)
+{
+    struct tls_context *context = agent->uses_own_tls ? *agent->own_tls : agent->tls;
+
+    if (context != NULL && agent->check_cas != NULL) {
+        tls_context_trust_for_checks(context, *agent->check_cas);
+    }
+    return context;
+}
+
 struct tls_context *agent_check_tls(struct agent *agent)
 {
-    if (agent->uses_own_tls) {
-        return *agent->own_tls;
-    }
-    return agent_tls_prepare(agent) ? agent->tls : NULL;
+    return agent_tls_prepare(agent) ? agent_tls_current(agent) : NULL;
 }
 
 void agent_tls_free(struct agent *agent)

@@ -377,6 +377,9 @@ void config_list_files(const struct config *config, struct buffer *out)
     if (config->auto_encrypt.ca_key_file != NULL) {
         buffer_printf(out, "%s%c", config->auto_encrypt.ca_key_file, 0);
     }
+    if (config->check_ca_file != NULL) {
+        buffer_printf(out, "%s%c", config->check_ca_file, 0);
+    }
     for (size_t i = 0; i < 2; i++) {
         const char *const paths[] = {ports[i]->ca_file, ports[i]->ca_path, ports[i]->cert_file,
                                      ports[i]->key_file};

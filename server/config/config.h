@@ -265,6 +265,7 @@ struct config {
     /* server_name: the name that health checks over TLS expect in a certificate. If NULL, the host
      * in the check's address is used. */
     char *tls_server_name;
+    const char *check_ca_file;   /* further CAs that checks trust, or NULL */
     int https_port;              /* default -1 */
     char *https_address;         /* addresses.https; defaults to client_addr */
     uint32_t https_handshake_ms; /* limits.https_handshake_timeout; default 5 s */

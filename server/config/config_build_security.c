@@ -285,6 +285,7 @@ static void build_tls_ports(struct config_builder *builder)
     const char *name = builder_nonempty(builder_get(builder, "server_name"));
 
     config->tls_server_name = name == NULL ? NULL : builder_copy(builder, name);
+    config->check_ca_file = builder_nonempty(builder_get(builder, "check_ca_file"));
 }
 
 /* --- Network allow lists --- */

@@ -261,6 +261,7 @@ const struct config_key config_keys[] = {
      FIELD(reloadable.local_script_checks), .reloads = true, .reported = "EnableLocalScriptChecks"},
     {"enable_agent_tls_for_checks", CONFIG_BOOL, CONFIG_HONOURED, FIELD(reloadable.tls_for_checks),
      .reloads = true},
+    {"check_ca_file", CONFIG_STRING, CONFIG_HONOURED, .reloads = true},
     {"watches", CONFIG_ANY, CONFIG_HONOURED},
     {"dns_config.a_record_limit", CONFIG_INT, CONFIG_HONOURED, FIELD(dns.a_record_limit),
      RANGE(0, INT32_MAX), .reloads = true, .reported = "DNSARecordLimit"},

@@ -277,6 +277,7 @@ int daemon_start_agent(struct daemon *daemon, const struct agent_catalog *catalo
         .node_id = daemon->node_id_text,
         .open_files = daemon->open_files_before,
         .tls = &daemon->trust.certified,
+        .check_cas = &daemon->check_cas,
         .catalog = *catalog,
         .on_synced = daemon_on_synced,
         .on_unsynced = daemon_on_unsynced,

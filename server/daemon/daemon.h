@@ -158,6 +158,7 @@ struct daemon {
     struct buffer unapplied; /* the keys whose change at the last reload needs a restart */
     bool reload_failed;
     struct http_tls https;
+    struct tls_context *check_cas;     /* the CAs of check_ca_file; NULL until that is first set */
     struct handshake_queue handshakes; /* of HTTPS and the server port */
     struct daemon_auto_encrypt auto_encrypt;
     /* ACL tokens set through the API, as saved in acl-tokens.json; NULL if not loaded */

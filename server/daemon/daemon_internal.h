@@ -94,6 +94,7 @@ void daemon_security_report(const struct daemon *daemon);
  * use. */
 struct daemon_certificates {
     struct tls_context *https, *rpc; /* owned; NULL if the port has no TLS settings */
+    struct tls_context *check_cas;   /* owned; the CAs of check_ca_file, or NULL */
     struct buffer ca_key;            /* the content of auto_encrypt.ca_key_file, or empty */
 };
 int daemon_certificates_read(const struct config *config, struct daemon_certificates *out,

@@ -34,6 +34,7 @@ int daemon_certificates_read(const struct config *config, struct daemon_certific
                              struct errmsg *err)
 {
     const struct config_tls *rpc = &config->tls_rpc;
+    const struct config_tls checks = {.ca_file = config->check_ca_file};
 
     *out = (struct daemon_certificates){0};
     /* If health checks use the agent's TLS settings and no CA is configured, create the RPC context
@@ -42,6 +43,7 @@ int daemon_certificates_read(const struct config *config, struct daemon_certific
         certificates_read_port(
             rpc, config->reloadable.tls_for_checks && rpc->ca_file == NULL && rpc->ca_path == NULL,
             &out->rpc, err) != 0 ||
+        certificates_read_port(&checks, false, &out->check_cas, err) != 0 ||
         daemon_ca_key_read(config, out, err) != 0) {
         daemon_certificates_free(out);
         return -1;
@@ -54,6 +56,7 @@ void daemon_certificates_free(struct daemon_certificates *certificates)
     buffer_deinit(&certificates->ca_key);
     tls_context_free(certificates->https);
     tls_context_free(certificates->rpc);
+    tls_context_free(certificates->check_cas);
 }
 
 /* Installs the newly loaded TLS context `context` in `*slot`. If `*slot` already has a context,
@@ -80,6 +83,7 @@ static void certificates_take(struct daemon *daemon, const struct config *config
 {
     certificates_take_port(&daemon->https.context, certificates->https, "https");
     certificates_take_port(&daemon->trust.certified, certificates->rpc, "server");
+    certificates_take_port(&daemon->check_cas, certificates->check_cas, "checks");
     daemon->https.verify_incoming = config->tls_https.verify_incoming;
     daemon->https.handshake_ms = config->https_handshake_ms;
     daemon->trust.verify_incoming = config->tls_rpc.verify_incoming;
@@ -290,6 +294,7 @@ void daemon_security_stop(struct daemon *daemon)
     tls_context_free(daemon->https.context);
     tls_context_free(daemon->trust.certified);
     tls_context_free(daemon->trust.keyed);
+    tls_context_free(daemon->check_cas);
     json_decref(daemon->tokens);
     daemon_auto_encrypt_stop(daemon);
 }

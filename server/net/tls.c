@@ -97,6 +97,32 @@ static bool tls_verify_agent(struct tls *tls, X509_STORE_CTX *failed)
     return tls->agent;
 }
 
+/* Returns true if the chain that `failed` has rejected is valid under tls->check_cas. If one of
+ * those CAs has issued it, `failed` gets the result of this verification. */
+static bool tls_verify_for_check(const struct tls *tls, X509_STORE_CTX *failed)
+{
+    X509_STORE_CTX *store = tls->check_cas == NULL ? NULL : X509_STORE_CTX_new();
+    bool verified = false;
+
+    if (store != NULL &&
+        X509_STORE_CTX_init(store, tls->check_cas, X509_STORE_CTX_get0_cert(failed),
+                            X509_STORE_CTX_get0_untrusted(failed)) == 1 &&
+        X509_VERIFY_PARAM_set1(X509_STORE_CTX_get0_param(store),
+                               X509_STORE_CTX_get0_param(failed)) == 1) {
+        X509_STORE_CTX_set_verify_cb(store, tls_check_verify_step);
+        verified = X509_verify_cert(store) == 1;
+        if (X509_STORE_CTX_get_num_untrusted(store) <
+            sk_X509_num(X509_STORE_CTX_get0_chain(store))) {
+            X509_STORE_CTX_set_error(failed, X509_STORE_CTX_get_error(store));
+        }
+    }
+    X509_STORE_CTX_free(store);
+    if (verified) {
+        X509_STORE_CTX_set_error(failed, X509_V_OK);
+    }
+    return verified;
+}
+
 /* Verifies the peer's chain and stops at the first error, which stays the session's result. A
  * server that only requests a certificate continues the handshake after an error, and tls_peer_is
  * then returns false. */
@@ -109,6 +135,7 @@ static int tls_verify_chain(X509_STORE_CTX *store, void *context)
     X509_STORE_CTX_set_verify_cb(store,
                                  tls->for_check ? tls_check_verify_step : tls_on_verify_step);
     return X509_verify_cert(store) == 1 || tls_verify_agent(tls, store) ||
+           tls_verify_for_check(tls, store) ||
            (SSL_is_server(ssl) == 1 &&
             (SSL_get_verify_mode(ssl) & SSL_VERIFY_FAIL_IF_NO_PEER_CERT) == 0);
 }
@@ -254,6 +281,11 @@ void tls_context_replace(struct tls_context *context, struct tls_context *from)
     context->ssl = from->ssl;
     context->builds_chain = from->builds_chain;
     free(from);
+}
+
+void tls_context_trust_for_checks(struct tls_context *context, const struct tls_context *cas)
+{
+    context->check_cas = cas;
 }
 
 void tls_context_free(struct tls_context *context)
@@ -483,6 +515,11 @@ struct tls *tls_check_new(struct tls_context *context, const char *server_name, 
     free(name);
     if (tls != NULL) {
         tls->for_check = true;
+        if (context->check_cas != NULL) {
+            X509_STORE *cas = SSL_CTX_get_cert_store(context->check_cas->ssl);
+
+            tls->check_cas = X509_STORE_up_ref(cas) == 1 ? cas : NULL;
+        }
         /* Like Go, this level accepts RSA keys from 1024 bits, and no signature with SHA-1. */
         X509_VERIFY_PARAM_set_auth_level(SSL_get0_param(tls->ssl), 1);
     }
@@ -579,6 +616,7 @@ void tls_session_free(struct tls *tls)
         }
         SSL_free(tls->ssl);
         X509_STORE_free(tls->agents);
+        X509_STORE_free(tls->check_cas);
         free(tls);
     }
 }

@@ -40,6 +40,9 @@ int tls_context_new(const struct tls_options *options, struct tls_context **out,
 /* Moves the settings of `from` into `context` and frees `from`. Pointers to `context` stay valid,
  * and only new sessions use the new settings. */
 void tls_context_replace(struct tls_context *context, struct tls_context *from);
+/* Makes the sessions of tls_check_new also trust the CAs of `cas`. No other session does. `cas` may
+ * be NULL, and is borrowed until the next call or the last such session has been created. */
+void tls_context_trust_for_checks(struct tls_context *context, const struct tls_context *cas);
 /* Frees the context. Existing sessions are not affected. Accepts NULL. */
 void tls_context_free(struct tls_context *context);
 

@@ -9,17 +9,19 @@
 
 struct tls_context {
     SSL_CTX *ssl;
-    X509_STORE *agents; /* The CAs of tls_context_accept_agents, or NULL. */
-    bool builds_chain;  /* The certificate's file has no intermediate CAs; see tls_build_chain. */
+    X509_STORE *agents;                  /* The CAs of tls_context_accept_agents, or NULL. */
+    const struct tls_context *check_cas; /* See tls_context_trust_for_checks. */
+    bool builds_chain; /* The certificate's file has no intermediate CAs; see tls_build_chain. */
 };
 
 struct tls {
     SSL *ssl;
-    BIO *in;            /* Encrypted input. Owned by `ssl`. */
-    BIO *out;           /* Encrypted output. Owned by `ssl`. */
-    X509_STORE *agents; /* A reference to tls_context.agents in a server session, or NULL. */
-    bool agent;         /* The peer's certificate is signed by one of `agents`. */
-    bool begun;         /* Some input has arrived. */
+    BIO *in;               /* Encrypted input. Owned by `ssl`. */
+    BIO *out;              /* Encrypted output. Owned by `ssl`. */
+    X509_STORE *agents;    /* A reference to tls_context.agents in a server session, or NULL. */
+    X509_STORE *check_cas; /* A reference to the CAs of tls_context.check_cas, or NULL. */
+    bool agent;            /* The peer's certificate is signed by one of `agents`. */
+    bool begun;            /* Some input has arrived. */
     /* The client sent plain HTTP, and the error response has not been sent yet. */
     bool spoken_to_in_http;
     bool offers_h2;

@@ -220,6 +220,8 @@ def probe(server, path):
         """The system's CAs do not know this agent's certificate."""
         url = "https://%s:8501/v1/status/leader" % server.address
         service = {"Name": "tls", "Check": {"HTTP": url, "Interval": "1s"}}
+        if path == "check_ca_file":
+            service["Check"]["TLSServerName"] = "localhost"
         if "tls" not in server.get_json("/v1/agent/services"):
             server.call("PUT", "/v1/agent/service/register", service)
         return server.get_json("/v1/agent/checks")["service:tls"]["Status"]
@@ -238,6 +240,7 @@ def probe(server, path):
             {path: True},
             check_of_own_port,
         ),
+        "check_ca_file": ({}, {path: server.site.ours.ca}, check_of_own_port),
         "acl.tokens.dns": ({}, {path: MASTER}, lambda: server.rcode("consul.service.consul")),
         "acl.tokens.config_file_service_registration": (
             {"service.name": "filed"},

@@ -861,5 +861,5 @@ def test_the_site_has_the_generated_settings(tmp_path):
     assert yaml.safe_load((tmp_path / "site/recommended-dcs.yml").read_text()) == RECOMMENDED
     assert yaml.safe_load(blocks("how-to/patroni-settings.md")["recommended"]) == RECOMMENDED
     settings = "".join("%s = %s\n" % setting for setting in PGBOUNCER.items())
-    assert (tmp_path / "site/hosts/a/pgbouncer.ini").read_text().endswith(settings)
+    assert settings in (tmp_path / "site/hosts/a/pgbouncer.ini").read_text()
     assert settings in pathlib.Path(ROOT, "docs/how-to/dns-forwarding.md").read_text()

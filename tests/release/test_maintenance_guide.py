@@ -19,6 +19,7 @@ from harness.topics.doctor import IGNORE_LOAD, OF_LOAD
 from harness.topics.guides import LOGIN, TUTORIAL, GuideHost, GuideSite, guide
 from harness.topics.recent_patroni import recent_patroni
 from harness.topics.recent_postgresql import conda_directory
+from harness.topics.site_files import install_certificates
 
 ALIAS = "master.shop.service.consul"
 CONDA = "/usr/lib/postgresql/17"
@@ -34,7 +35,7 @@ dnsmasq -C %s/site/dnsmasq.conf
 OTHER_PGBOUNCER = os.environ.get("PGBOUNCER")
 PGBOUNCER = f"""echo '"ADMIN" "PASSWORD"' >/etc/pgbouncer/userlist.txt
 cat site/hosts/app-21/pgbouncer-users.txt >>/etc/pgbouncer/userlist.txt
-install -m 0644 site/hosts/app-21/pgbouncer.ini /etc/pgbouncer/
+install -m 0644 site/hosts/app-21/pgbouncer.ini site/database-ca.pem /etc/pgbouncer/
 {OTHER_PGBOUNCER or f"LD_PRELOAD={CONDA}/lib/libcares.so.2 pgbouncer"} \
     -u postgres /etc/pgbouncer/pgbouncer.ini >pgbouncer.log 2>&1 &
 """
@@ -100,6 +101,7 @@ class MaintainedSite(GuideSite):
     def generated(self, host, scope):
         """Returns the host's generated settings for Patroni."""
         settings = yaml.safe_load((self.files(host) / ("patroni-%s.yml" % scope)).read_text())
+    install_certificates(site.files(host), host.directory / "etc" / "patroni")
         del settings["restapi"]  # The complete file already has the generated setting.
         return settings
 

@@ -374,10 +374,17 @@ static bool rotate(struct site *site)
     const char *name;
     json_t *host;
 
+    if (call->argc == 1 && strcmp(call->argv[0], "certificates") == 0) {
+        return site_rotate_certificates(site) && site_commit(site);
+    }
+    if (cli_option_on(call, "finish")) {
+        return site_error(site, "-finish applies only to `site rotate certificates`");
+    }
     if (call->argc == 1 && strcmp(call->argv[0], "gossip-key") == 0) {
         site_new_gossip_key(site);
     } else if (call->argc == 0 || strcmp(call->argv[0], "tokens") != 0) {
-        return site_error(site, "Name what to rotate: gossip-key, or tokens [HOST...]");
+        return site_error(site,
+                          "Name what to rotate: certificates, gossip-key, or tokens [HOST...]");
     } else if (call->argc == 1) {
         json_object_foreach(site->hosts, name, host)
         {
@@ -468,7 +475,11 @@ static const struct cli_option create_options[] = {
      "Where the files will be installed on the hosts. Default: /etc/proconsul.d."},
     {"data-dir", CLI_TEXT, "path", "Data directory on the hosts. Default: /var/lib/proconsul."},
     {0}};
-static const struct cli_option common_options[] = {COMMON_OPTIONS, {0}};
+static const struct cli_option rotate_options[] = {
+    COMMON_OPTIONS,
+    {"finish", CLI_SWITCH, NULL,
+     "Stop trusting the former database CA, once all hosts have the new certificates."},
+    {0}};
 static const struct cli_option generate_options[] = {
     COMMON_OPTIONS,
     {"installed", CLI_TEXT, "revision,...",
@@ -533,11 +544,12 @@ const struct cli_command cli_site_commands[] = {
      .arguments_max = 1,
      .run = run},
     {.name = "rotate",
-     .synopsis = "Writes new tokens for hosts, or a new gossip key",
-     .arguments = "[options] tokens [NAME...] | gossip-key",
-     .about = "Without a name, all hosts get new tokens. The old ones work until `site revoke`.",
+     .synopsis = "Writes new tokens, a new gossip key, or new database certificates",
+     .arguments = "[options] tokens [NAME...] | gossip-key | certificates",
+     .about = "Without a name, all hosts get new tokens. The old ones work until `site revoke`.\n"
+              "New certificates come from a new CA. The former one is trusted until -finish.",
      .examples = "site rotate tokens db3",
-     .options = common_options,
+     .options = rotate_options,
      .local = true,
      .arguments_max = CLI_ARGUMENTS_ANY,
      .run = run},

@@ -232,6 +232,9 @@ static bool add_derived(struct site *site, const struct site_member *member)
 {
     json_t *postgresql = json_object_get(member->settings, "postgresql");
 
+    if (!site_add_patroni_tls(site, member)) {
+        return false;
+    }
     add_rewind_login(postgresql);
     add_access_rules(site, member, postgresql);
     return true;

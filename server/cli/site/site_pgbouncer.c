@@ -133,6 +133,7 @@ void site_add_pgbouncer(struct site *site, const char *name)
     struct buffer text = {0};
 
     put_pgbouncer(&text, site, host);
+    site_put_pgbouncer_tls(&text, site, name);
     buffer_append_slice(&text, json_get_slice(site->local, "local/pgbouncer.ini"));
     (void)json_object_set(site->files, site_format(site, "hosts/%s/pgbouncer.ini", name),
                           site_keep_buffer(site, &text));

@@ -15,7 +15,9 @@ struct effect {
 };
 
 static const struct effect file_effects[] = {
+    {SITE_DATABASE_CA, "reload the agent, and any Patroni or PgBouncer that has a copy of the CA"},
     {"*.pem", RELOAD},
+    {"server-*.crt", "update Patroni's settings and reload it"},
     {"coordinator.hcl", RELOAD},
     {"replica-ports.hcl", RELOAD},
     {"patroni-*", "update Patroni's settings and reload it"},
@@ -33,6 +35,7 @@ static const struct effect setting_effects[] = {
     {"config_file_service_registration", RELOAD},
     {"encrypt", "change the gossip key as docs/how-to/security.md describes"},
     {"revoked_tokens", RELOAD},
+    {"check_ca_file", RELOAD},
     {"authenticate_first", RELOAD},
 };
 

@@ -73,6 +73,12 @@ static void put_common(struct buffer *out, struct site *site)
                   "  disable_hostname          = true\n"
                   "}\n",
                   site_setting(site, "config_dir"));
+    if (json_object_get(site->files, SITE_DATABASE_CA) != NULL) {
+        buffer_printf(out,
+                      "\n# This CA only verifies Patroni's REST API, and admits no agent.\n"
+                      "check_ca_file = \"%s/" SITE_DATABASE_CA "\"\n",
+                      site_setting(site, "config_dir"));
+    }
 }
 
 /* New servers must not found a second cluster beside the running one. A cluster is therefore
@@ -195,9 +201,9 @@ static void put_host(struct buffer *out, struct site *site, const char *name, co
                   token, token, token);
 }
 
-/* Returns the REST port of the host's cluster that has PostgreSQL at `port`. A port such as that of
- * a pooler belongs to the host's only cluster. */
-static int replica_rest_port(const struct site *site, const char *name, const char *port)
+/* Returns the scope of the host's cluster that has PostgreSQL at `port`. A port such as that of
+ * a pooler belongs to the host's only cluster. Otherwise the result is NULL. */
+static const char *replica_scope(const struct site *site, const char *name, const char *port)
 {
     const char *scope;
     json_t *cluster;
@@ -206,13 +212,13 @@ static int replica_rest_port(const struct site *site, const char *name, const ch
     {
         if (site_list_has(cluster, "hosts", name) &&
             site_number(cluster, "port", 0) == strtol(port, NULL, 10)) {
-            return site_rest_port(cluster);
+            return scope;
         }
     }
-    return site_rest_port(json_object_get(site->clusters, site_only_cluster(site, name)));
+    return site_only_cluster(site, name);
 }
 
-static void put_replica_services(struct buffer *out, const struct site *site, const char *name)
+static void put_replica_services(struct buffer *out, struct site *site, const char *name)
 {
     const json_t *host = json_object_get(site->hosts, name);
     const char *port;
@@ -226,15 +232,17 @@ static void put_replica_services(struct buffer *out, const struct site *site, co
                       "  id     = \"" SITE_REPLICA_SERVICE "-%s\"\n"
                       "  port   = %s\n"
                       "  meta { patroni-readers = \"stale\" }\n"
-                      "  checks = [{ http = \"http://127.0.0.1:%d/replica\", interval = \"2s\" }]\n"
+                      "  checks = [{ %s, interval = \"2s\" }]\n"
                       "}\n",
-                      port, port, replica_rest_port(site, name, port));
+                      port, port,
+                      site_check_request(site, replica_scope(site, name, port), name, "/replica"));
     }
 }
 
 /* The agent ties this service to the lock of the group whose Patroni responds to its check. */
-static void put_coordinator_service(struct buffer *out, struct site *site, const char *scope)
+static void put_coordinator_service(struct buffer *out, struct site *site, const char *name)
 {
+    const char *scope = site_only_cluster(site, name);
     const json_t *cluster = json_object_get(site->clusters, scope);
 
     buffer_printf(out,
@@ -244,10 +252,10 @@ static void put_coordinator_service(struct buffer *out, struct site *site, const
                   "  name   = \"%s\"\n"
                   "  tags   = [\"primary\", \"master\"]\n"
                   "  port   = %d\n"
-                  "  checks = [{ http = \"http://127.0.0.1:%d/primary\", interval = \"2s\" }]\n"
+                  "  checks = [{ %s, interval = \"2s\" }]\n"
                   "}\n",
                   site_coordinator_service(site, scope), (int)site_number(cluster, "port", 0),
-                  site_rest_port(cluster));
+                  site_check_request(site, scope, name, "/primary"));
 }
 
 /* --- other programs --- */
@@ -418,6 +426,7 @@ static bool add_host(struct site *site, const char *name, const json_t *host)
         return false;
     }
     add_file(site, name, "site.hcl", json_object_get(site->files, "site.hcl"));
+    add_file(site, name, SITE_DATABASE_CA, json_object_get(site->files, SITE_DATABASE_CA));
     if (site_item(host, "replica_ports", 0) != NULL) {
         struct buffer text = {0};
 
@@ -427,7 +436,7 @@ static bool add_host(struct site *site, const char *name, const json_t *host)
     if (json_is_true(json_object_get(host, "coordinator"))) {
         struct buffer text = {0};
 
-        put_coordinator_service(&text, site, site_only_cluster(site, name));
+        put_coordinator_service(&text, site, name);
         add_file(site, name, "coordinator.hcl", site_keep_buffer(site, &text));
     }
     if (site_item(host, "uses", 0) != NULL) {
@@ -456,6 +465,9 @@ bool site_generate(struct site *site)
         return false;
     }
     site->files = site_keep(site, json_object());
+    if (!site_add_database_ca(site)) {
+        return false;
+    }
     add_shared(site, "site.hcl", put_common);
     add_shared(site, "server.hcl", put_server);
     add_shared(site, "prometheus.yml", put_prometheus);

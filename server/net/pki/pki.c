@@ -1,4 +1,5 @@
-/* Creates and checks the CAs, signing requests and certificates of auto_encrypt. */
+/* Creates and checks the CAs, signing requests and certificates of auto_encrypt, and those of
+ * a generated site. */
 
 #include "server/net/pki/pki.h"
 
@@ -132,6 +133,19 @@ bool pki_describe(struct slice certificate, struct pki_facts *out)
     return good;
 }
 
+bool pki_pair_matches(struct slice certificate, struct slice key)
+{
+    X509 *parsed = pem_read_certificate(certificate);
+    EVP_PKEY *pair = pem_read_key(key);
+    const bool matches =
+        parsed != NULL && pair != NULL && X509_check_private_key(parsed, pair) == 1;
+
+    X509_free(parsed);
+    EVP_PKEY_free(pair);
+    ERR_clear_error();
+    return matches;
+}
+
 int pki_ca_create(const char *domain, struct buffer *certificate, struct buffer *key,
                   struct errmsg *err)
 {
@@ -153,6 +167,23 @@ int pki_ca_create(const char *domain, struct buffer *certificate, struct buffer 
     return good ? 0 : pki_fail(err, "cannot create a CA");
 }
 
+/* Appends the certificate of a generated CA that has the key `pair`. It is self-signed if `issuer`
+ * is NULL. */
+static bool site_ca_write(struct buffer *out, EVP_PKEY *pair, const char *name,
+                          const struct pki_ca *issuer)
+{
+    X509 *made = certificate_new(pair, issuer != NULL ? issuer->certificate : NULL, name,
+                                 2 * PKI_CA_SECONDS);
+    /* The CA is valid from a day ago, because this machine's clock may be ahead of the hosts'. */
+    const bool good = made != NULL && certificate_mark_ca(made) &&
+                      X509_time_adj_ex(X509_getm_notBefore(made), -1, 0, NULL) != NULL &&
+                      X509_sign(made, issuer != NULL ? issuer->key : pair, EVP_sha256()) > 0 &&
+                      pem_write(out, made, NULL, NULL);
+
+    X509_free(made);
+    return good;
+}
+
 int pki_site_ca_create(const char *id, struct buffer *certificate, struct buffer *key,
                        struct errmsg *err)
 {
@@ -160,14 +191,9 @@ int pki_site_ca_create(const char *id, struct buffer *certificate, struct buffer
 
     (void)snprintf(name, sizeof(name), "Proconsul site CA %.64s", id);
     EVP_PKEY *pair = certificate_key_new();
-    X509 *made = certificate_new(pair, NULL, name, 2 * PKI_CA_SECONDS);
-    /* The CA is valid from a day ago, because this machine's clock may be ahead of the hosts'. */
-    const bool good = made != NULL && certificate_mark_ca(made) &&
-                      X509_time_adj_ex(X509_getm_notBefore(made), -1, 0, NULL) != NULL &&
-                      X509_sign(made, pair, EVP_sha256()) > 0 &&
-                      pem_write(certificate, made, NULL, NULL) && pem_write(key, NULL, NULL, pair);
+    const bool good =
+        site_ca_write(certificate, pair, name, NULL) && pem_write(key, NULL, NULL, pair);
 
-    X509_free(made);
     EVP_PKEY_free(pair);
     return good ? 0 : pki_fail(err, "cannot create a CA");
 }
@@ -540,4 +566,46 @@ int pki_issue_server(struct slice cas, struct slice ca_key, const char *server_n
     X509_free(ca);
     EVP_PKEY_free(signer);
     return rc;
+}
+
+/* --- the database CA --- */
+
+int pki_database_ca_create(const char *id, const struct pki_ca *former, struct buffer *certificate,
+                           struct buffer *key, struct buffer *link, struct errmsg *err)
+{
+    char name[PKI_NAME_BYTES];
+
+    (void)snprintf(name, sizeof(name), "Proconsul database CA %.64s", id);
+    EVP_PKEY *pair = certificate_key_new();
+    const bool good = site_ca_write(certificate, pair, name, NULL) &&
+                      pem_write(key, NULL, NULL, pair) &&
+                      (former == NULL || site_ca_write(link, pair, name, former));
+
+    EVP_PKEY_free(pair);
+    return good ? 0 : pki_fail(err, "cannot create a CA");
+}
+
+int pki_issue_database(const struct pki_ca *ca, const struct pki_names *names,
+                       struct buffer *certificate, struct buffer *key, struct errmsg *err)
+{
+    char name[PKI_NAME_BYTES];
+
+    /* The space keeps clients from taking the common name for a host's or a role's name. */
+    (void)snprintf(name, sizeof(name), "database %s", names->node);
+    EVP_PKEY *pair = certificate_key_new();
+    X509 *made = certificate_new(pair, ca->certificate, name, 0);
+    GENERAL_NAMES *list = GENERAL_NAMES_new();
+    const bool good =
+        made != NULL && list != NULL && certificate_mark_leaf(made, true) &&
+        X509_set1_notBefore(made, X509_get0_notBefore(ca->certificate)) == 1 &&
+        X509_set1_notAfter(made, X509_get0_notAfter(ca->certificate)) == 1 &&
+        names_add_host(list, names) &&
+        X509_add1_ext_i2d(made, NID_subject_alt_name, list, 0, X509V3_ADD_DEFAULT) == 1 &&
+        X509_sign(made, ca->key, EVP_sha256()) > 0 && pem_write(certificate, made, NULL, NULL) &&
+        pem_write(key, NULL, NULL, pair);
+
+    GENERAL_NAMES_free(list);
+    X509_free(made);
+    EVP_PKEY_free(pair);
+    return good ? 0 : pki_fail(err, "cannot create the certificate");
 }

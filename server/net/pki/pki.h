@@ -2,7 +2,8 @@
 #define SERVER_NET_PKI_PKI_H
 
 /* The certificates of auto_encrypt: CAs, the signing requests of client agents (RFC 2986), and the
- * certificates that servers issue for them. Certificates, requests and keys are passed as PEM text
+ * certificates that servers issue for them. The last section is for a generated site's databases.
+ * Certificates, requests and keys are passed as PEM text
  * and are borrowed for the call. Results are appended to the caller's buffers. Functions that
  * return int return 0, or -1 with `err` set.
  *
@@ -33,6 +34,9 @@ struct pki_facts {
 
 /* Fills `*out`. Returns false if `certificate` is not a certificate. */
 bool pki_describe(struct slice certificate, struct pki_facts *out);
+
+/* Returns true if `key` is the private key of `certificate`. Either may be damaged. */
+bool pki_pair_matches(struct slice certificate, struct slice key);
 
 /* Creates a self-signed CA for the trust domain `domain`. It expires in ten years. Its validity
  * starts in the distant past, because a CA from a leader whose clock is ahead could otherwise sign
@@ -108,5 +112,18 @@ int pki_issue(const struct pki_issuer *issuer, const struct pki_request *request
 int pki_issue_server(struct slice cas, struct slice ca_key, const char *server_name,
                      const char *address, const struct pki_names *names, struct buffer *certificate,
                      struct buffer *key, struct errmsg *err);
+
+/* --- the database CA, which issues the certificates of PostgreSQL and Patroni --- */
+
+/* Like pki_site_ca_create. If `former` is not NULL, it must be able to sign, and `link` receives a
+ * second certificate of the new CA, which `former` has signed. A server that sends it is also
+ * accepted by clients that trust only `former`. */
+int pki_database_ca_create(const char *id, const struct pki_ca *former, struct buffer *certificate,
+                           struct buffer *key, struct buffer *link, struct errmsg *err);
+/* Generates a key and a certificate that is valid as long as `ca`, which must be able to sign. It
+ * is for localhost and for the DNS names and IP addresses of `names`. `names->node` becomes part of
+ * its subject. */
+int pki_issue_database(const struct pki_ca *ca, const struct pki_names *names,
+                       struct buffer *certificate, struct buffer *key, struct errmsg *err);
 
 #endif

@@ -204,7 +204,7 @@ class Week:
 
     def create_member(self, agent):
         """Uses the generated and the recommended settings, and the guide's service for readers."""
-        service = blocks("how-to/applications.md")["db-replica.hcl"]
+        service = blocks("how-to/applications.md")["db-replica.hcl"].replace("https:", "http:")
         (agent.config_dir / "db-replica.hcl").write_text(service)
         member = Member(agent.name, agent, agent.host)
         member.extra = yaml.safe_load((agent.config_dir / "patroni-patroni.yml").read_text())

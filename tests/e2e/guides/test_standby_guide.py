@@ -2,6 +2,7 @@
 
 The guide's 10.0.1.N is host number 100 + N. To save time, each datacenter has one server, and
 Patroni's timeouts are shorter than in the tutorial."""
+import json
 import pathlib
 import re
 import time
@@ -13,7 +14,7 @@ from harness.database import pg_bin
 from harness.network import SUBNET
 from harness.systemd import BUILD, ENV
 from harness.topics.guides import TUTORIAL
-from harness.topics.site_files import give_passwords, succeed
+from harness.topics.site_files import give_passwords, install_certificates, succeed
 
 pytestmark = pytest.mark.deep
 
@@ -45,6 +46,7 @@ class MappedHost:
         self.host.descendants["postgres"] = self.other_pids
         self.address, self.directory = self.host.address, self.host.directory
         env = {"PATH": BUILD + ":" + ENV["PATH"], "HOME": self.directory, "PGCONNECT_TIMEOUT": "5"}
+        self.shared = pathlib.Path(site.dir, "site")
         self.options = {"env": ENV | env, "cwd": self.directory}
         self.start()
 
@@ -92,6 +94,7 @@ class MappedHost:
             self.host.write(block, self.own(block))
         network.run("chown", "-R", "postgres", self.directory)
         command = "proconsul agent -node %s -config-file proconsul.hcl" % self.name
+        command += """ -hcl 'check_ca_file = "%s/database-ca.pem"'""" % self.shared
         if self.database:
             self.run("dnsmasq", "dnsmasq -d -C dnsmasq.conf")
         else:
@@ -101,14 +104,20 @@ class MappedHost:
     def start_patroni(self):
         """Only Patroni's file is generated. The agents have no ACLs, and ignore its token."""
         options = "-server {0}={1} -database {0} -scope patroni".format(self.name, self.address)
-        succeed(self.directory, "create " + options)
+        succeed(self.directory, "create -datacenter dc%d %s" % (1 + self.standby, options))
         path = pathlib.Path(self.directory, "site")
+        secrets = json.loads((path / "secrets.json").read_text())
+        secrets["database_ca"] = json.loads((self.shared / "secrets.json").read_text())[
+            "database_ca"
+        ]
+        (path / "secrets.json").write_text(json.dumps(secrets))
         (path / "local/patroni").mkdir(parents=True)
         settings = self.text("standby.hcl" if self.standby else "pg_hba.hcl")
         (path / "local/patroni/patroni.hcl").write_text(TIMING + settings)
         give_passwords(path, "PASSWORD")
         succeed(self.directory, "generate")
         config = (path / "hosts" / self.name / "config-patroni.yml").read_text()
+        install_certificates(path / "hosts" / self.name, self.directory)
         self.host.write("config.yml", self.localize(config))
         self.run("patroni", AS_POSTGRES + "patroni config.yml")
 
@@ -131,6 +140,8 @@ class MappedHost:
 @pytest.fixture(name="site")
 def build_site():
     with Site(0, namespaces=True) as site:
+        # This directory has the database CA of all hosts.
+        succeed(site.dir, "create -server s=10.0.0.1 -database s -scope patroni")
         yield site
 
 
@@ -171,6 +182,10 @@ def test_a_standby_follows_a_failover_outlasts_a_cut_and_is_promoted(site):
     for host in (second, standby):
         host.wait_row(1)
     wait_for("a standby leader", lambda: "Standby Leader" in standby.output_of("list"), 120)
+    receiver = standby.sql("SELECT conninfo FROM pg_stat_wal_receiver")
+    assert (
+        "host=master.patroni.service.dc1.consul" in receiver and "sslmode=verify-full" in receiver
+    )
 
     # 1. The primary's host dies. The standby cluster follows the new primary.
     wait_for(

@@ -63,7 +63,7 @@ def test_the_only_recipe_for_pgbouncer_is_the_generated_one(tmp_path):
     generated = (tmp_path / "site/hosts/a/pgbouncer.ini").read_text()
     pages = "".join(page.read_text() for page in pathlib.Path(ROOT, "docs").rglob("*.md"))
     ((databases, settings),) = re.findall(r"(?s)(\[databases\]\n.*?)\[pgbouncer\]\n(.*?)```", pages)
-    assert databases in generated and generated.endswith("an hour.\n" + settings)
+    assert databases in generated and "an hour.\n" + settings in generated
     # test_dns_faults.py runs the page's lines for the unit.
     (unit,) = re.findall(r"(?s)\[Service\]\nEnvironment=RES_OPTIONS.*?(?=```)", pages)
     assert (tmp_path / "site/hosts/a/pgbouncer-dns.conf").read_text().endswith("\n" + unit)

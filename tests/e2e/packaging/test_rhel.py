@@ -20,7 +20,7 @@ PGBOUNCER_HOST = """
 mount -t tmpfs none /run
 install -d -o nobody -m 0700 /run/pgbouncer
 mount -t tmpfs -o mode=0755 none /etc/pgbouncer
-install -m 0644 site/hosts/app/pgbouncer.ini /etc/pgbouncer/
+install -m 0644 site/hosts/app/pgbouncer.ini site/hosts/app/database-ca.pem /etc/pgbouncer/
 echo '"app" "secret"' | install -o "$0" -m 0600 /dev/stdin /etc/pgbouncer/userlist.txt
 cd /
 exec setpriv --reuid nobody --regid nogroup --clear-groups "${PGBOUNCER:-pgbouncer}" \\

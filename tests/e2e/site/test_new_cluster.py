@@ -4,6 +4,7 @@ import concurrent.futures
 import contextlib
 import http.client
 import json
+import ssl
 import sys
 
 import psycopg2
@@ -11,8 +12,8 @@ import pytest
 import yaml
 
 from harness import Site, run_program, setting_up
-from harness.database import PASSWORD, pg_bin
-from harness.patroni import PatroniCluster, require
+from harness.database import PASSWORD, connect, pg_bin
+from harness.patroni import MASTER_NAME, PatroniCluster, require
 from harness.topics import site_files
 from harness.topics.recent_patroni import recent_patroni
 
@@ -62,7 +63,9 @@ def start_cluster(request):
             with member.host.inside():
                 done = run_program([sys.executable, "-m", "patroni", "--validate-config", path])
             assert (done.returncode, done.stdout + done.stderr) == (0, "")
-            member.extra = dict.fromkeys(member.config()) | yaml.safe_load(path.read_text())
+            site_files.install_certificates(path.parent, member.directory)
+            config = yaml.safe_load(path.read_text().replace("/etc/patroni", member.directory))
+            member.extra = dict.fromkeys(member.config()) | config
             member.name = member.extra["name"]
             member.start()
         require("a primary and a synchronous standby", lambda: standby(cluster))
@@ -84,11 +87,25 @@ def standby(cluster):
 def test_an_application_host_cannot_change_the_configuration(running):
     cluster, app = running
     for member in cluster.members:
-        connection = http.client.HTTPConnection(member.address, 8008, timeout=20)
+        trust = ssl.create_default_context(cafile=app.config_dir / "database-ca.pem")
+        connection = http.client.HTTPSConnection(member.address, 8008, timeout=20, context=trust)
         with app.host.inside(), contextlib.closing(connection):
             connection.request("PATCH", "/config", '{"pause": true}')
             assert connection.getresponse().status == 401
     assert "pause" not in json.loads(cluster.key("config"))
+
+
+def test_the_cluster_encrypts_and_verifies_its_connections(running):
+    cluster, app = running
+    primary = cluster.holder()
+    verified = {"sslmode": "verify-full", "sslrootcert": app.config_dir / "database-ca.pem"}
+    connect(app.host, MASTER_NAME, hostaddr=primary.address, connect_timeout=20, **verified).close()
+    query = "SELECT ssl FROM pg_stat_replication JOIN pg_stat_ssl USING (pid)"
+    assert primary.sql(query) == [(True,)]
+    assert "sslmode=verify-full" in standby(cluster).sql("SHOW primary_conninfo")[0][0]
+    for member in cluster.members:
+        assert json.loads(cluster.key("members/" + member.name))["api_url"].startswith("https:")
+    require("the agents' checks", cluster.services_pass)
 
 
 def test_the_primary_survives_an_outage_of_its_agent(running):

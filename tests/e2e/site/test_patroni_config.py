@@ -93,7 +93,7 @@ def test_rewind_follows_a_local_password_of_the_superuser(shop):
     shop.write("local/patroni/shop.hcl", text)
     shop.run("generate")
     logins = config(shop)["postgresql"]["authentication"]
-    assert logins["rewind"] == logins["superuser"] == {"username": "postgres", "password": "own"}
+    assert logins["rewind"] == logins["superuser"] and logins["rewind"]["password"] == "own"
 
 
 def test_a_host_without_its_file_is_named(shop):

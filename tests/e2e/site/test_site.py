@@ -21,7 +21,7 @@ def test_each_host_gets_only_its_own_secrets(tmp_path):
     for path in tmp_path.rglob("*"):
         assert stat.S_IMODE(path.stat().st_mode) == (0o700 if path.is_dir() else 0o600), path
     hosts = tmp_path / "site" / "hosts"
-    common = {"site.hcl", "host.hcl", "ca.pem", "token-ids"}
+    common = {"site.hcl", "host.hcl", "ca.pem", "database-ca.pem", "token-ids"}
     pooling = {"pgbouncer.ini", "pgbouncer-dns.conf", "dnsmasq.conf", "primary-names"}
     assert set(tree(hosts / "app1")) == common | pooling | {"pgbouncer-users.txt"}
     assert (hosts / "app1" / "primary-names").read_text() == "master.main.service.consul\n"
@@ -30,7 +30,7 @@ def test_each_host_gets_only_its_own_secrets(tmp_path):
     generated = (hosts / "db1" / "patroni-main.yml").read_text()
     assert yaml.safe_load(generated)["restapi"] == {"thread_pool_size": 64}
     assert yaml.safe_load("restapi: {listen: own}\n" + generated)["restapi"] == {"listen": "own"}
-    patroni = {"patroni-main.yml", "config-main.yml"}
+    patroni = {"patroni-main.yml", "config-main.yml", "server-main.crt", "server-main.key"}
     assert set(tree(hosts / "s1")) == common | patroni | {"server.hcl", "ca-key.pem"}
     secrets = re.findall(
         r'(?:initial_management|site_key) = "(.*)"', (hosts / "s2" / "server.hcl").read_text()

@@ -29,7 +29,7 @@ from harness.network import SUBNET
 from harness.site import Site
 from harness.sources import ROOT, blocks
 from harness.topics.doctor import IGNORE_LOAD
-from harness.topics.site_files import give_passwords
+from harness.topics.site_files import give_passwords, install_certificates
 from harness.waiting import StallMeter, wait_for
 
 Step = Callable[["GuideHost"], object]
@@ -445,6 +445,7 @@ class GuideSite:
         shutil.copytree(self.files(host), host.directory / "files")
         if (complete := self.files(host) / "config-patroni.yml").exists():
             host.write_patroni(complete.read_text())
+            install_certificates(self.files(host), host.directory / "etc" / "patroni")
         elif host.name.startswith("db"):
             settings = yaml.safe_load((self.files(host) / "patroni-patroni.yml").read_text())
             # OWN_PATRONI's section already has this setting.
@@ -462,7 +463,10 @@ class GuideSite:
         primary.run(command, stdin=script)
 
     def define_replica_service(self, host: GuideHost) -> None:
-        host.configure("db-replica.hcl", guide("applications", "db-replica.hcl"))
+        service = guide("applications", "db-replica.hcl")
+        if not any(self.files(host).glob("server-*.crt")):
+            service = service.replace("https:", "http:")
+        host.configure("db-replica.hcl", service)
 
     def install_agent(self, host: GuideHost) -> None:
         """Follows step 2 of the deployment guide."""

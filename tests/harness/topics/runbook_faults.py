@@ -379,7 +379,7 @@ def replica_stopped(site: RunbookSite) -> None:
 def standbys_stopped(site: RunbookSite) -> None:
     """Writes hang."""
     site.configure(synchronous_mode=True, synchronous_mode_strict=True)
-    site.wait_output("db-11", "curl -s 127.0.0.1:8008/cluster", "sync_standby")
+    site.wait_output("db-11", "curl -ks https://127.0.0.1:8008/cluster", "sync_standby")
     for name in REPLICAS:
         site.run(name, "systemctl stop patroni")
 

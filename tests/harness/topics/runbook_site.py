@@ -221,9 +221,11 @@ class RunbookSite:
             text = pathlib.Path(files, "config-shop.yml").read_text("utf-8")
             self.settings = yaml.safe_load(text)["bootstrap"]["dcs"]
             script += "cat >/etc/patroni/config.yml\n"
+            script += "install -o postgres -m 0600 -t /etc/patroni database-ca.pem *.crt *.key\n"
         else:
             text = '"postgres" "PASSWORD"\n"shop" "PASSWORD"\n'
             script += "cat >/etc/pgbouncer/userlist.txt; cp pgbouncer.ini /etc/pgbouncer\n"
+            script += "install -m 0644 database-ca.pem /etc/pgbouncer\n"
             script += "cp dnsmasq.conf /etc/dnsmasq.d/proconsul\n"
             script += "systemctl start dnsmasq pgbouncer\n"
         self.run(name, script + "systemctl enable --now " + UNITS, stdin=text)

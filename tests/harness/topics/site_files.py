@@ -89,6 +89,15 @@ def give_passwords(path: pathlib.Path, password: str) -> None:
     (path / "secrets.json").write_text(json.dumps(secrets, indent=2) + "\n")
 
 
+def install_certificates(files: pathlib.Path, directory: Path) -> None:
+    """Gives postgres the TLS files among a host's `files`, in a stand-in for /etc/patroni."""
+    for path in [*files.glob("database-ca.pem"), *files.glob("server-*")]:
+        copy = shutil.copy(path, directory)
+        os.chmod(copy, 0o600)
+        if os.geteuid() == 0:
+            shutil.chown(copy, "postgres")
+
+
 def listed(agents: Iterable[Agent]) -> str:
     """Returns the value of an option such as -database."""
     return ",".join("%s=%s" % (agent.name, agent.address) for agent in agents)

@@ -11,32 +11,46 @@ trap 'exit 1' INT TERM
 start_agent() {
     while :; do
         docker-entrypoint.sh agent -retry-join server1 -retry-join server2 -retry-join server3 \
-            "$@" || sleep 1
+            -hcl 'check_ca_file = "/etc/patroni/database-ca.pem"' "$@" || sleep 1
     done &
 }
 
-# Whichever container starts first generates Patroni's configuration and the passwords, in a volume
-# that all share. The description has one host, which stands for each member.
-generate_files() {
-    flock /site sh -ec '
-        if [ ! -e /site/shop/secrets.json ]; then
-            rm -rf /site/shop
-            proconsul site create -dir /site/shop -server member=192.0.2.1 -database member \
-                -scope shop -pg-version "$(ls /usr/lib/postgresql)"
-        fi
-        proconsul site generate -dir /site/shop' >/dev/null
+# Whichever container starts first creates the passwords and the database CA, in a volume that all
+# share. The description has one member, which stands for each container in turn. The containers'
+# addresses are unknown, so PostgreSQL admits its subnet. The lock is held until unlock_site.
+lock_site() {
+    exec 9</site
+    flock 9
+    if [ ! -e /site/shop/ready ]; then
+        rm -rf /site/shop
+        proconsul site create -dir /site/shop -server unused=192.0.2.1 -database member=192.0.2.2 \
+            -scope shop -pg-version "$(ls /usr/lib/postgresql)" >/dev/null
+        sed -i 's/admit = "named"/admit = "subnets"/' /site/shop/description.hcl
+        mkdir -p /site/shop/local/patroni
+        echo 'bootstrap { post_init = "psql -f /etc/patroni/create.sql -d" }' \
+            >/site/shop/local/patroni/shop.hcl
+        touch /site/shop/ready
+    fi
+    install -m 0644 /site/shop/database-ca.pem /etc/patroni/
+}
+
+unlock_site() {
+    exec 9<&-
 }
 
 run_database() {
-    generate_files
-    install -o postgres -m 0600 /site/shop/hosts/member/config-shop.yml /etc/patroni/config.yml
-    start_agent
-    # The container can get another address at each start.
+    lock_site
+    # The container can get another address at each start, and then gets a certificate for it.
     address=$(hostname -I | cut -d ' ' -f 1)
+    sed -i "/\"192.0.2.1\"/! s/address = \"[^\"]*\"/address = \"$address\"/" /site/shop/description.hcl
+    proconsul site generate -dir /site/shop >/dev/null
+    files=/site/shop/hosts/member
+    install -o postgres -m 0600 $files/config-shop.yml /etc/patroni/config.yml
+    install -o postgres -m 0600 $files/server-shop.* /site/shop/roles/shop/create.sql /etc/patroni/
+    unlock_site
+    start_agent
     PATRONI_NAME=$(hostname)
     export PATRONI_NAME HOME=/var/lib/postgresql
-    export PATRONI_POSTGRESQL_CONNECT_ADDRESS="$address:5432"
-    export PATRONI_RESTAPI_CONNECT_ADDRESS="$address:8008"
     exec setpriv --reuid postgres --regid postgres --init-groups patroni /etc/patroni/config.yml
 }
 
@@ -53,10 +67,12 @@ start_resolver() {
 
 # Writes a row each second. Each new connection looks up the primary's name again.
 run_application() {
-    generate_files
+    lock_site
+    PGPASSWORD=$(cat /site/shop/roles/shop/shop.password)
+    unlock_site
     start_resolver
-    PGPASSWORD=$(cat /site/shop/postgres-shop.password)
-    export PGHOST=master.shop.service.consul PGUSER=postgres PGPASSWORD
+    export PGHOST=master.shop.service.consul PGUSER=shop PGDATABASE=shop PGPASSWORD
+    export PGSSLMODE=verify-full PGSSLROOTCERT=/etc/patroni/database-ca.pem
     export PGCONNECT_TIMEOUT=2 PGOPTIONS='-c client_min_messages=warning'
     while sleep 1; do
         timeout 10 psql -qAt -c "

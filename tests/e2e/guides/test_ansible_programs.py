@@ -69,6 +69,7 @@ for program in /usr/bin/apt* /usr/bin/dpkg*; do
     chmod +x $program
 done
 """
+ETC_PATRONI = "config.yml database-ca.pem patroni.d server-patroni.crt server-patroni.key".split()
 PGBOUNCER_INI = "/etc/pgbouncer/pgbouncer.ini"
 PGBOUNCER_STATE = f"""
 cat {PGBOUNCER_INI}; stat -c %U:%G:%a {PGBOUNCER_INI}; ls -A /etc/pgbouncer
@@ -193,6 +194,26 @@ def test_a_second_run_only_checks(site):
     }
 
 
+def test_new_certificates_and_roles_are_installed_without_a_failover(site):
+    site.command("rotate certificates")
+    description = site.path / "description.hcl"
+    description.write_text(
+        description.read_text().replace('["shop=postgres"', '["shop=postgres", "app"')
+    )
+    with site.writing(pooled=False) as primary:
+        assert "create.sql" in site.play("-e proconsul_package=")
+    key = "/etc/patroni/server-patroni.key"
+    assert primary.run("cat " + key) == (site.files(primary) / "server-patroni.key").read_text()
+    assert primary.run("stat -c %U:%a " + key) == "postgres:600\n"
+    assert not primary.run("ls /etc/proconsul.d | grep server-patroni || true")
+    site.create_roles(primary)
+    users = site.app.run("cat /etc/pgbouncer/userlist.txt")
+    assert users == USERLIST + (site.files(site.app) / "pgbouncer-users.txt").read_text()
+    password = (site.path / "roles/patroni/app.password").read_text().strip()
+    login = "PGPASSWORD=%s psql -h 127.0.0.1 -p 6432 -U app -Atc 'SELECT 1' app" % password
+    wait_for("PgBouncer", lambda: site.app.attempt(login).returncode == 0, 60)
+
+
 def test_a_wrong_address_fails_the_check(site):
     primary, host = site.wait_primary(), site.named["app-22"]
     host.run("cp /etc/hosts hosts; echo %s %s >>/etc/hosts" % (WIKI, PRIMARY))
@@ -254,7 +275,7 @@ def test_another_directory_neither_restarts_patroni_nor_moves_the_link(site):
         started = primary.started("patroni")
         options = "-e proconsul_patroni_dir=/etc/patroni/other"
         assert changed_hosts(last_task(site, primary.name, options + " --check"))
-        assert primary.run("ls /etc/patroni").split() == ["config.yml", "patroni.d"]
+        assert primary.run("ls /etc/patroni").split() == ETC_PATRONI
         assert "does not read /etc/patroni/other" in last_task(site, primary.name, options)
         assert primary.run("readlink /etc/patroni/config.yml") == "/etc/patroni/patroni.d\n"
         assert primary.started("patroni") == started

@@ -404,7 +404,7 @@ class ComposeSite:
     def rows(self):
         # podman-compose also prints the commands that it runs.
         password = re.search(r"(?m)^[0-9a-f-]{36}\b", self.run(GUIDE["password"]))[0]
-        login = "host=master.shop.service.consul user=postgres password=" + password
+        login = "host=master.shop.service.consul dbname=shop user=postgres password=" + password
         query = "psql '%s' -Atc 'SELECT id FROM visits'" % login
         return set(self.run("podman exec %s %s" % (self.container("app"), query)).split())
 
@@ -421,6 +421,10 @@ def test_the_compose_site_survives_a_failover_and_the_loss_of_its_quorum(podman)
     old = site.wait_healthy()
     site.wait_write(old)
     assert site.is_ready("server1")
+    inside = "podman exec -u postgres %s " % site.container(old)
+    assert site.run(inside + "stat -c %U:%a /etc/patroni/server-shop.key") == "postgres:600"
+    query = "SELECT ssl FROM pg_stat_replication JOIN pg_stat_ssl USING (pid)"
+    assert site.run(inside + "psql -Atc '%s'" % query).split() == ["t", "t"]
 
     site.run(GUIDE["kill"].replace("db1", old))
     new = site.wait_status(r"Primary: (?!%s)(db\d)" % old)

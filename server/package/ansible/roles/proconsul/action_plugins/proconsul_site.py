@@ -21,6 +21,7 @@ import tempfile
 from ansible import constants
 from ansible.errors import AnsibleActionFail, AnsibleError
 from ansible.plugins.action import ActionBase
+from ansible.utils.display import Display
 
 ARGUMENTS = {
     "directory": {"required": True, "type": "path"},
@@ -120,6 +121,13 @@ def tokens_of(directory, hosts):
     return tokens
 
 
+def show_steps(report):
+    """The command prints a step for the databases only once, and the role does not perform it."""
+    for paragraph in re.split(r"(?m)^(?===> )", report):
+        if "edit-config " in paragraph or "create.sql with psql" in paragraph:
+            Display().warning(paragraph.strip(), formatted=True)
+
+
 def generate_options(arguments):
     options = []
     for revision in sorted({report["revision"] for report in arguments["reports"]} - {""}):
@@ -152,6 +160,7 @@ class ActionModule(ActionBase):
             directory = scratch_copy(directory)
         secrets, inventory = read(directory / "secrets.json"), read(directory / "inventory.ini")
         report = run_site(directory, ["generate", *generate_options(arguments)], forward)
+        show_steps(report)
 
         if arguments["command"]:
             words = shlex.split(arguments["command"])

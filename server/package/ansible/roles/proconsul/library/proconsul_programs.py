@@ -124,7 +124,7 @@ def main():
         if "dnsmasq.conf" in files:
             proconsul_resolver.set_up(system, files["dnsmasq.conf"])
         if "pgbouncer.ini" in files:
-            proconsul_pgbouncer.set_up(system, files["pgbouncer.ini"], files["pgbouncer-dns.conf"])
+            proconsul_pgbouncer.set_up(system, files)
         if not module.check_mode:
             for scope, settings in sorted(patroni.items()):
                 checked.append(wait(module, check_token, scope, settings))

@@ -17,6 +17,7 @@ UNAPPLIED = pathlib.Path("/run/proconsul/unapplied")
 OPTIONAL_FILES = (
     "server.hcl",
     "ca-key.pem",
+    "database-ca.pem",
     "user-[123]-*.hcl",
     "coordinator.hcl",
     "replica-ports.hcl",

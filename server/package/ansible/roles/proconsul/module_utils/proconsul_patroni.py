@@ -9,6 +9,7 @@ from ansible.module_utils.proconsul_path import read
 
 # The first line of a complete configuration that the role has written.
 MARK = "# Installed by the Ansible role proconsul, which replaces this file.\n"
+TLS_DIR = "/etc/patroni"
 
 
 def debian_path(unit):
@@ -76,6 +77,15 @@ def install(system, path, text, unit):
     system.write(path, text, unit, owner="postgres", mode=0o600)
 
 
+def install_certificates(system, member, scope, files):
+    """The generated configuration names these paths, wherever the role installs it."""
+    if "server-%s.key" % scope not in files:
+        return
+    for name in ("database-ca.pem", "server-%s.key" % scope, "server-%s.crt" % scope):
+        path = os.path.join(TLS_DIR, name)
+        system.write(path, files[name], member.unit, owner="postgres", mode=0o600)
+
+
 def install_whole(system, member, text):
     # Without this login, Patroni uses the superuser's. With it, Patroni would undo a password that
     # a file of the operator gives the superuser.
@@ -102,6 +112,7 @@ def set_up(system, settings, files):
         member, complete = Member(params, scope), files.get("config-%s.yml" % scope)
         is_foreign = scope in params["foreign_scopes"] or member.is_foreign(system)
         if complete and (member.is_ours or not is_foreign):
+            install_certificates(system, member, scope, files)
             install_whole(system, member, complete)
         else:
             install(system, member.part, text, member.unit)

@@ -12,6 +12,7 @@ from ansible.module_utils.proconsul_path import read
 
 PGBOUNCER, INI = "pgbouncer", "/etc/pgbouncer/pgbouncer.ini"
 DROP_IN = "/etc/systemd/system/pgbouncer.service.d/pgbouncer-dns.conf"
+CA, USERS = "/etc/pgbouncer/database-ca.pem", "/etc/pgbouncer/userlist.txt"
 SECTION = r"(?ms)^\[pgbouncer\]$.*?(?=^[ \t]*\[|\Z)"
 PIDFILE = r"(?m)^[ \t]*pidfile[ \t]*=[ \t]*\S+"
 TRIAL_S = 30
@@ -144,12 +145,30 @@ def extend_unit(system, drop_in, installed):
         )
 
 
-def set_up(system, settings, drop_in):
-    """Makes PgBouncer run with `settings`, and adds `drop_in` to its unit. Raises Failure or
-    OSError."""
-    installed = system.install(PGBOUNCER)
-    extend_unit(system, drop_in, installed)
+def add_users(system, users, owner):
+    """Puts the generated lines `users` into the list, and keeps the lines of all other users."""
+
+    def name_of(line):
+        return tuple(line.split()[:1])
+
+    lines = (read(USERS) or "").splitlines()
+    wanted = {name_of(line): line for line in users.splitlines()}
+    # PgBouncer uses a name's last line.
+    if not wanted.items() <= {name_of(line): line for line in lines}.items():
+        lines = [line for line in lines if name_of(line) not in wanted] + list(wanted.values())
+        system.write(USERS, "\n".join(lines) + "\n", PGBOUNCER, owner, mode=0o600)
+
+
+def set_up(system, files):
+    """Makes PgBouncer run with the host's generated `files`. Raises Failure or OSError."""
+    settings, installed = files["pgbouncer.ini"], system.install(PGBOUNCER)
+    extend_unit(system, files["pgbouncer-dns.conf"], installed)
+    if "database-ca.pem" in files:
+        # Applications may read the CA too. A reload for a CA that PgBouncer does not use would only
+        # close its connections.
+        system.write(CA, files["database-ca.pem"], PGBOUNCER if CA in settings else None)
     owner = system.show(PGBOUNCER, "User") or "root"
+    add_users(system, files.get("pgbouncer-users.txt", ""), owner)
     if system.module.check_mode or read(INI) == settings:
         system.write(INI, settings, PGBOUNCER, owner)  # It only records the change, if any.
         apply(system, installed)

@@ -1,13 +1,10 @@
 ---
-# One task does all of this, because each task costs a run that changes nothing the same time.
-- name: Connect Patroni and the applications, and check the result
+# The members come first, because a client may need a new name in their certificates.
+- name: Connect Patroni, and check the result
   vars:
-    names: >-
-      {{ ['patroni-*.yml', 'config-*.yml']
-         + proconsul_dns | bool | ternary(['dnsmasq.conf', 'primary-names'], [])
-         + proconsul_pgbouncer | bool | ternary(['pgbouncer.ini', 'pgbouncer-dns.conf'], []) }}
     paths: "{{ query('fileglob', *(names | map('regex_replace', '^', proconsul_host_dir ~ '/'))) }}"
-  proconsul_programs:
+    names: [patroni-*.yml, config-*.yml, server-*.crt, server-*.key, database-ca.pem]
+  proconsul_programs: &arguments
     files: "{{ dict(paths | map('basename') | zip(query('file', *paths, rstrip=false))) }}"
     patroni_dir: "{{ proconsul_patroni_dir }}"
     patroni_unit: "{{ proconsul_patroni_unit }}"
@@ -15,4 +12,14 @@
     ordinary_names: "{{ proconsul_ordinary_names }}"
     token: "{{ proconsul_token }}"
     timeout: "{{ proconsul_timeout }}"
-  when: paths | length > 0
+  when: paths | reject('search', '[.]pem$') | list | length > 0
+
+- name: Connect the applications, and check the result
+  vars:
+    paths: "{{ query('fileglob', *(names | map('regex_replace', '^', proconsul_host_dir ~ '/'))) }}"
+    names: >-
+      {{ ['database-ca.pem']
+         + proconsul_dns | bool | ternary(['dnsmasq.conf', 'primary-names'], [])
+         + proconsul_pgbouncer | bool | ternary(['pgbouncer.ini', 'pgbouncer-dns.conf', 'pgbouncer-users.txt'], []) }}
+  proconsul_programs: *arguments
+  when: paths | reject('search', '[.]pem$') | list | length > 0

@@ -101,7 +101,6 @@ class MaintainedSite(GuideSite):
     def generated(self, host, scope):
         """Returns the host's generated settings for Patroni."""
         settings = yaml.safe_load((self.files(host) / ("patroni-%s.yml" % scope)).read_text())
-    install_certificates(site.files(host), host.directory / "etc" / "patroni")
         del settings["restapi"]  # The complete file already has the generated setting.
         return settings
 
@@ -313,6 +312,7 @@ def add_cluster(site, scope, spare):
     site.give_passwords()
     site.install_files(host)
     host.write_patroni((site.files(host) / ("config-%s.yml" % scope)).read_text())
+    install_certificates(site.files(host), host.directory / "etc" / "patroni")
     host.run(RESOLVER % site.app.directory)
     site.running.append(host)
     return host

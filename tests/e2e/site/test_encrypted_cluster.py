@@ -39,8 +39,8 @@ def follow(running, block):
 
 
 def roll_out(running, primary):
-    """Installs the files in the worst order, in which the clients come before their server. After
-    each host, patronictl must reach the primary from there, and the replicas must connect again."""
+    """Installs the files with the clients before their server. After each member, the replicas must
+    connect again, and the primary must reach all APIs, as failsafe_mode needs."""
     running.install_pgbouncer()
     running.app.programs["pgbouncer"].send_signal(signal.SIGHUP)
     for agent in [*running.apps, *running.site.servers]:
@@ -52,7 +52,7 @@ def roll_out(running, primary):
         wait_cycles(member)
         primary.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
         assert running.wait_healthy() is primary
-        assert "Reload request" in running.patronictl(member, "reload", "patroni", "--force")
+        assert "Reload request" in running.patronictl(primary, "reload", "patroni", "--force")
 
 
 @contextlib.contextmanager

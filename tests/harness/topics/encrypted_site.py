@@ -6,18 +6,16 @@ import json
 import os
 import pathlib
 import re
-import shutil
 import socket
 import struct
 import sys
 import threading
 import types
-from collections.abc import Iterator
 from typing import Any
 
 import yaml
 
-from harness import BINARY, Site, database, run_program, setting_up, wait_for
+from harness import BINARY, Site, database, run_program, setting_up
 from harness.host import Host, run_as_owner
 from harness.patroni import Member, PatroniCluster, require
 from harness.topics import site_files

@@ -20,7 +20,8 @@ from harness.topics.site_files import succeed
 
 FILES = re.findall(r"```(?!sh )\w+ (\S+)", STEPS)
 VERSION = pathlib.Path(pg_bin()).parent.name
-FIRST_INSTALLATION = "configure_version 15 ''"
+FIRST_INSTALLATION = """db_stop() { exit; }  # The rest would start the units.
+. /usr/share/postgresql-common/maintscripts-functions; configure_version 15"""
 
 # The loop runs outside the hosts. It has no PATH, so a misplaced quote cannot harm this system.
 REMOTE = r"""
@@ -159,7 +160,7 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
         run(taken, "pg_dropcluster 15 main")
         run_with_ssh(TUTORIAL["databases"].replace("db-11=10.0.0.11 db-12=10.0.0.12 ", ""))
         # The hosts had PostgreSQL's package already, so this repeats its first installation.
-        run(taken, ". /usr/share/postgresql-common/maintscripts-functions; " + FIRST_INSTALLATION)
+        run(taken, FIRST_INSTALLATION)
         assert run(taken, "pg_lsclusters -h") == ""
 
     def create_roles():

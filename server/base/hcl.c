@@ -354,12 +354,13 @@ static json_t *hcl_read_number(struct hcl *hcl)
 }
 
 /* Returns whether Consul reads this block as a list even when it appears only once. */
-static bool hcl_is_list(const char *key)
+static bool hcl_is_list(const struct hcl *hcl, const char *key)
 {
     static const char *const names[] = {"checks",    "segments",  "services", "watches",
                                         "upstreams", "bootstrap", NULL};
 
-    return slice_is_one_of(slice_from_text(key), names);
+    return slice_is_one_of(slice_from_text(key),
+                           hcl->options.lists != NULL ? hcl->options.lists : names);
 }
 
 static bool hcl_is_container(const json_t *value)
@@ -398,7 +399,14 @@ static void hcl_put(struct hcl *hcl, const char *key, json_t *value, bool block)
     json_t *before = json_is_object(parent) ? json_object_get(parent, key) : NULL;
     int rc;
 
-    if (before != NULL && hcl->options.repeats != HCL_REPEATS_REPLACE) {
+    if (hcl->options.repeats == HCL_REPEATS_MERGE) {
+        block = block && hcl_is_list(hcl, key);
+        /* A container is still empty here. These calls fail unless both values have their type. */
+        if (!block &&
+            (json_object_update(value, before) == 0 || json_array_extend(value, before) == 0)) {
+            before = NULL;
+        }
+    } else if (before != NULL && hcl->options.repeats != HCL_REPEATS_REPLACE) {
         if (hcl_is_container(before) && hcl_is_container(value)) {
             block = true;
         } else if (hcl->options.repeats == HCL_REPEATS_AGREE && !json_equal(before, value)) {
@@ -412,7 +420,7 @@ static void hcl_put(struct hcl *hcl, const char *key, json_t *value, bool block)
         rc = json_array_append_new(parent, value);
     } else if (block && json_is_array(before)) {
         rc = json_array_append_new(before, value);
-    } else if (block && (before != NULL || hcl_is_list(key))) {
+    } else if (block && (before != NULL || hcl_is_list(hcl, key))) {
         json_t *list = json_array();
 
         rc = before == NULL ? 0 : json_array_append(list, before);

@@ -39,6 +39,8 @@ enum hcl_repeats {
      * lists. Any other value replaces the earlier one. */
     HCL_REPEATS_COLLECT,
     HCL_REPEATS_AGREE, /* Like HCL_REPEATS_COLLECT, but it is an error to replace a value. */
+    /* Objects are merged, and lists are concatenated. Any other value replaces the earlier one. */
+    HCL_REPEATS_MERGE,
 };
 
 enum hcl_syntax {
@@ -51,6 +53,9 @@ enum hcl_syntax {
 struct hcl_options {
     enum hcl_syntax syntax;
     enum hcl_repeats repeats;
+    /* If not NULL, the blocks that always become a list, in place of Consul's. It ends with NULL.
+     */
+    const char *const *lists;
     /* If not NULL, an object that receives the position of each member name, for hcl_position. */
     json_t *positions;
     /* If not NULL, an array that receives an object for each value that a later one has replaced,

@@ -8,7 +8,7 @@ import pytest
 
 from harness import network, wait_for
 from harness.topics.guides import TUTORIAL, GuideSite, guide, secret_in
-from harness.topics.site_files import succeed
+from harness.topics.site_files import printed_commands, succeed
 
 STANDBY, ACLS = "standby-datacenter", "acl-replication"
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "
@@ -150,19 +150,21 @@ def set_local_settings(site, text):
     directory = site.files(site.app).parents[1]
     (directory / "local/patroni").mkdir(parents=True, exist_ok=True)
     (directory / "local/patroni/patroni.hcl").write_text(text)
-    succeed(directory, "generate -dir .")
+    output = succeed(directory, "generate -dir .")
     for host in site.of("db"):
         site.copy_files(host)
+    return printed_commands(output)
 
 
 def start_standby(source, target, subnet, datacenter):
     """Follows steps 2 and 3 of the guide. `subnet` is that of `target`, and `datacenter` is the
     name of `source`."""
     with keeps_its_lock(source) as primary:
-        set_local_settings(source, guide(STANDBY, "pg_hba.hcl", **{"10.0.1.": subnet}))
+        rules = guide(STANDBY, "pg_hba.hcl", **{"10.0.1.": subnet})
+        for command in set_local_settings(source, rules):
+            if "pg_hba" in command:
+                primary.run(command)
         set_local_settings(target, guide(STANDBY, "standby.hcl", dc1=datacenter))
-        for host in source.of("db"):
-            host.run(guide(STANDBY, "reload"))
         primary.run(guide(STANDBY, "keep-wal"), stdin="y\n")
         for host in target.of("db"):
             host.run(

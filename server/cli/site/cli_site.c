@@ -2,7 +2,9 @@
 
 #include "server/cli/site/cli_site.h"
 
+#include "kv/util/decimal.h"
 #include "kv/util/macros.h"
+#include "server/base/text.h"
 #include "server/cli/site/site_internal.h"
 
 enum { SITE_SERVERS_MAX = 7 }; /* maximum number of servers of a new site */
@@ -29,11 +31,8 @@ static bool cluster_options_check(struct site *site, const json_t *options)
     static const struct {
         const char *name;
         bool one_scope;
-    } rows[] = {{"rest-port", true},
-                {"pg-data-dir", true},
-                {"pg-version", false},
-                {"existing", false},
-                {"early-failover", false}};
+    } rows[] = {{"rest-port", true}, {"pg-data-dir", true}, {"pg-version", false},
+                {"existing", false}, {"network", false},    {"early-failover", false}};
     const size_t scopes = option_size(options, "scope");
 
     for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
@@ -169,8 +168,14 @@ static bool attribute_apply(struct site *site, const char *scope, const char *op
 
 static bool number_apply(struct site *site, const char *scope, const char *option, const char *key)
 {
-    return attribute_apply(site, scope, option, key,
-                           json_integer((json_int_t)cli_option_uint(site->call, option, 0)));
+    const char *text = cli_option(site->call, option);
+    uint64_t number = 0;
+
+    /* cli_option_uint would take a leading zero for the mark of an octal number. */
+    if (text != NULL && !decimal_parse(text_trim(slice_from_text(text)), INT32_MAX, &number)) {
+        return site_error(site, "-%s needs a decimal number, but has \"%s\"", option, text);
+    }
+    return attribute_apply(site, scope, option, key, json_integer((json_int_t)number));
 }
 
 /* Makes `scope` a new cluster, and says what the command cannot check from this machine. */
@@ -215,14 +220,16 @@ static bool patroni_apply(struct site *site, const char *scope, bool added)
     }
     const char *directory = cli_option(call, "pg-data-dir");
 
-    if (cli_option(call, "pg-version") == NULL && directory == NULL) {
+    if (cli_option(call, "pg-version") == NULL && directory == NULL &&
+        cli_option(call, "network") == NULL) {
         return true;
     }
     if (!configured) {
-        return site_error(site,
-                          "-pg-version and -pg-data-dir have no effect on %s, because Proconsul "
-                          "does not write the configuration of an existing cluster",
-                          scope);
+        return site_error(
+            site,
+            "-pg-version, -pg-data-dir and -network have no effect on %s, because Proconsul "
+            "does not write the configuration of an existing cluster",
+            scope);
     }
     /* Without the attribute, an earlier cluster has the default directory. */
     if (!added && directory != NULL) {
@@ -243,6 +250,7 @@ static bool clusters_add(struct site *site, const json_t *options)
 
         option_apply(options, "database", cluster, "hosts");
         option_apply(options, "dbname", cluster, "databases");
+        option_apply(options, "network", cluster, "networks");
         if (!number_apply(site, scope, "port", "port") ||
             !number_apply(site, scope, "rest-port", "rest_port") ||
             !patroni_apply(site, scope, json_object_get(before, scope) == NULL)) {
@@ -448,17 +456,18 @@ static int run(const struct cli_call *call)
     {"server", CLI_TEXT, "name=ip,...", "Servers."}, \
     {"database", CLI_TEXT, "name[=ip],...", "Hosts that run Patroni. Those of a new cluster need an address. A server can also be one."}, \
     {"scope", CLI_TEXT, "name,...", "Patroni clusters that each database host of this command belongs to."}, \
-    {"port", CLI_UINT, NULL, "PostgreSQL's port in that cluster. Default: 5432, unless another cluster on its hosts may have it."}, \
+    {"port", CLI_TEXT, "port", "PostgreSQL's port in that cluster. Default: 5432, unless another cluster on its hosts may have it."}, \
     {"existing", CLI_SWITCH, NULL, "That cluster already runs, so write no complete configuration of Patroni for it."}, \
-    {"pg-version", CLI_UINT, NULL, "PostgreSQL's major version in a new cluster. Default: 15, as in Debian 12."}, \
+    {"pg-version", CLI_TEXT, "number", "PostgreSQL's major version in a new cluster, at least 14. Default: 15, as in Debian 12."}, \
     {"pg-data-dir", CLI_TEXT, "path", "PostgreSQL's data directory in a new cluster. Default: /var/lib/postgresql/SCOPE."}, \
-    {"rest-port", CLI_UINT, NULL, "Port of Patroni's REST API. Default: 8008, or the next free one for a new cluster."}, \
+    {"rest-port", CLI_TEXT, "port", "Port of Patroni's REST API. Default: 8008, or the next free one for a new cluster."}, \
     {"early-failover", CLI_SWITCH, NULL, "Let a new cluster replace a primary whose host is silent for 15 s. That adds failovers."}, \
     {"dbname", CLI_TEXT, "name,...", "Databases of that cluster, for PgBouncer. Default: the scope."}, \
     {"replica-port", CLI_TEXT, "port,...", "Ports under which the database hosts of this command define the service db-replica. Default: those of the cluster's other hosts."}, \
     {"coordinator", CLI_TEXT, "name,...", "With Citus, the database hosts of this command that belong to group 0."}, \
-    {"app", CLI_TEXT, "name[=ip],...", "Application hosts, which only look up names."}, \
+    {"app", CLI_TEXT, "name[=ip],...", "Application hosts. PostgreSQL admits them by their addresses."}, \
     {"uses", CLI_TEXT, "scope,...", "Clusters that the application hosts use. Default: those of -scope, or else all."}, \
+    {"network", CLI_TEXT, "cidr,...", "Networks of further clients, which the clusters of -scope admit."}, \
     {"service", CLI_TEXT, "name,...", "Services that the database hosts of this command, or else its application hosts, may define in files."}
 /* clang-format on */
 

@@ -1,6 +1,8 @@
 /* Reads description.hcl, derives names from it, completes it, and writes changes back into its
  * text. */
 
+#include <ctype.h>
+
 #include "kv/util/macros.h"
 #include "server/base/hcl.h"
 #include "server/cli/site/site_internal.h"
@@ -162,6 +164,16 @@ static bool next_item(struct site *site, struct slice *rest, struct hcl_item *it
     return true;
 }
 
+/* Returns false for an assignment of an integer such as 05432, which is octal in HCL. */
+static bool is_decimal(struct site *site, const struct hcl_item *item)
+{
+    struct slice rest = item->text;
+    const char *digits = site_format(site, "%lld", json_integer_value(item->value));
+
+    return slice_take_suffix(&rest, slice_from_text(digits)) &&
+           !isalnum((unsigned char)rest.data[rest.size - 1]);
+}
+
 static bool read_attribute(struct site *site, const char *type, json_t *block,
                            const struct hcl_item *item)
 {
@@ -183,6 +195,12 @@ static bool read_attribute(struct site *site, const char *type, json_t *block,
 
         return site_error_at(site, block, key, "%s needs a value such as %s%s%s", key, quote,
                              attribute->example, quote);
+    }
+    if (json_integer_value(item->value) != 0 && !is_decimal(site, item)) {
+        return site_error_at(
+            site, block, key,
+            "Write %s as a decimal number without a leading zero. HCL reads this one as %lld", key,
+            json_integer_value(item->value));
     }
     for (size_t i = 0; i < json_array_size(item->value); i++) {
         const char *name = json_string_value(json_array_get(item->value, i));

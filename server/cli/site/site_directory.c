@@ -15,6 +15,13 @@
 
 enum { SITE_FILE_BYTES_MAX = 16 * 1024 * 1024 }; /* maximum size of a file in a site directory */
 
+static const char ignored_by_git[] =
+    "# Keeps the site's secrets out of Git. Add the line !/local/ if that directory has none.\n"
+    "/*\n"
+    "!/.gitignore\n"
+    "!/" SITE_DESCRIPTION "\n"
+    "!/group_vars/\n";
+
 const char *site_path(struct site *site, const char *name)
 {
     return site_format(site, "%s/%s", site->dir, name);
@@ -239,6 +246,11 @@ static bool write_all(struct site *site, const char *saved)
     json_t *checksums = site_keep(site, json_object()), *content;
     const char *name;
 
+    /* This file comes before any secret, and then belongs to the operator. */
+    if (!site_has_file(site, ".gitignore") &&
+        !file_update(site, ".gitignore", site_keep(site, json_string(ignored_by_git)))) {
+        return false;
+    }
     json_object_foreach(site->edited, name, content)
     {
         if (json_is_string(content) &&

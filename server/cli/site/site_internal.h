@@ -90,6 +90,12 @@ json_int_t site_number(const json_t *object, const char *key, json_int_t otherwi
 void site_put_json(struct buffer *out, const json_t *value);
 /* Adds a sentence to the report, unless it has that sentence. */
 void site_note(struct site *site, const char *sentence);
+/* Returns `word` as one argument for a shell. */
+const char *site_shell_word(struct site *site, const char *word);
+/* Applies the object `later` to `settings` as an agent applies a further file: objects are merged,
+ * lists are concatenated, and other values are replaced. In addition, null removes a setting.
+ * Returns the path of a value that cannot be merged with the present one, or else NULL. */
+const char *site_overlay(struct site *site, json_t *settings, json_t *later);
 /* Returns the object that is the member `key`, and adds an empty one if there is no such member. */
 json_t *site_child(json_t *object, const char *key);
 
@@ -307,6 +313,36 @@ void site_put_pgbouncer_tls(struct buffer *out, struct site *site, const char *n
 const char *site_check_request(struct site *site, const char *scope, const char *name,
                                const char *path);
 
+/* --- site_local_patroni.c --- */
+
+/* Returns the name of the file with Patroni's local settings for a cluster's host, or for all its
+ * hosts if `host` is NULL. */
+const char *site_local_patroni(struct site *site, const char *scope, const char *host);
+/* Reads those files into site->local, and warns of each setting in them that has no effect. */
+bool site_read_local_patroni(struct site *site, const char *scope);
+/* Returns what one of those files has at a path of site_lookup, or NULL. */
+json_t *site_local_setting(struct site *site, const char *scope, const char *host,
+                           const char *path);
+/* Applies the cluster's and then the host's file to member->settings. */
+bool site_apply_local_patroni(struct site *site, const struct site_member *member);
+
+/* --- site_access.c --- */
+
+/* Checks the networks that a cluster admits. */
+bool site_check_networks(struct site *site, const json_t *cluster);
+/* Completes the operator's pg_hba in member->settings, and moves it to where the cluster keeps it.
+ * Notes each application host that it may not cover. */
+bool site_add_access_rules(struct site *site, const struct site_member *member);
+
+/* --- site_dynamic.c --- */
+
+/* Returns the dynamic configuration of a cluster whose description has none of the choices. */
+json_t *site_basic_dynamic(struct site *site, const json_t *cluster);
+/* Adds the record of the cluster's dynamic configuration to site->files. */
+void site_add_dynamic(struct site *site, const struct site_member *member);
+/* Prints the commands that bring the changes of those records to the running clusters. */
+void site_dynamic_report(struct site *site);
+
 /* --- site_yaml.c --- */
 
 /* Appends the members of an object or array as lines of YAML, which begin with `indent` blanks. */
@@ -314,9 +350,6 @@ void site_put_yaml(struct buffer *out, json_t *container, int indent);
 
 /* --- site_local.c --- */
 
-/* Returns the name of the file with Patroni's local settings for a cluster's host, or for all its
- * hosts if `host` is NULL. */
-const char *site_local_patroni(struct site *site, const char *scope, const char *host);
 /* Reads and checks the files in the directory `local` into site->local. Warns of those that apply
  * to no host. */
 bool site_local_read(struct site *site);

@@ -3,7 +3,6 @@
 #include <dirent.h>
 #include <stdlib.h>
 
-#include "server/base/hcl.h"
 #include "server/cli/site/site_internal.h"
 #include "server/config/config.h"
 
@@ -24,32 +23,6 @@ static bool take_settings(struct site *site, const char *name, json_t *content)
     (void)json_object_set(site->local, name, content);
     return site_keep(site, config_read_services(site_path(site, name), &err)) != NULL ||
            site_error(site, "%s", err.text);
-}
-
-const char *site_local_patroni(struct site *site, const char *scope, const char *host)
-{
-    return host == NULL ? site_format(site, "local/patroni/%s.hcl", scope)
-                        : site_format(site, "local/patroni/%s/%s.hcl", scope, host);
-}
-
-static bool take_patroni(struct site *site, const char *name, json_t *content)
-{
-    struct errmsg err;
-    json_t *settings = hcl_parse_either(json_slice(content), HCL_REPEATS_AGREE, &err);
-
-    return json_object_set_new(site->local, name, settings) == 0 ||
-           site_error(site, "%s:%s", site_path(site, name), err.text);
-}
-
-static bool read_patroni(struct site *site, const char *scope, const json_t *cluster)
-{
-    bool good = read_optional(site, site_local_patroni(site, scope, NULL), take_patroni);
-    const char *host;
-
-    for (size_t i = 0; good && (host = site_item(cluster, "hosts", i)) != NULL; i++) {
-        good = read_optional(site, site_local_patroni(site, scope, host), take_patroni);
-    }
-    return good;
 }
 
 /* Leaves out hidden files and the backups of editors. */
@@ -105,7 +78,7 @@ bool site_local_read(struct site *site)
     }
     json_object_foreach(site->clusters, name, cluster)
     {
-        if (site_configures_patroni(cluster) && !read_patroni(site, name, cluster)) {
+        if (site_configures_patroni(cluster) && !site_read_local_patroni(site, name)) {
             return false;
         }
     }

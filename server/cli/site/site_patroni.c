@@ -2,7 +2,6 @@
  * configure_patroni. */
 
 #include "server/cli/site/site_internal.h"
-#include "server/state/patroni/patroni.h"
 
 #define POSTGRES_HOME "/var/lib/postgresql"
 
@@ -25,21 +24,21 @@ const char *site_pg_data_dir(struct site *site, const char *scope)
 
 json_t *site_section(struct site *site, json_t *settings, const char *path)
 {
-    do {
-        const int size = (int)strcspn(path, ".");
+    for (struct slice rest = slice_from_text(path); rest.size > 0;) {
+        const struct slice key = slice_take_field(&rest, '.');
 
-        settings = site_child(settings, site_format(site, "%.*s", size, path));
-        path += size;
-    } while (*path++ == '.');
+        settings = site_child(settings, site_format(site, "%.*s", (int)key.size, key.data));
+    }
     return settings;
 }
 
 json_t *site_lookup(const json_t *settings, const char *path)
 {
-    const size_t size = strcspn(path, ".");
-    json_t *value = json_object_getn(settings, path, size);
+    struct slice rest = slice_from_text(path);
+    const struct slice key = slice_take_field(&rest, '.');
+    json_t *value = json_object_getn(settings, key.data, key.size);
 
-    return path[size] == '\0' ? value : site_lookup(value, path + size + 1);
+    return rest.size == 0 ? value : site_lookup(value, rest.data);
 }
 
 json_t *site_member_settings(struct site *site, const char *scope, const char *name)
@@ -55,7 +54,7 @@ static json_t *endpoint(struct site *site, const struct site_member *member, int
     const char *address = json_get_text(member->host, "address");
     const bool ipv6 = strchr(address, ':') != NULL;
 
-    /* The agent's checks and Patroni itself connect through the loopback interface. */
+    /* The agent's checks connect through the loopback interface. */
     return json_pack("{ss ss}", "listen", site_format(site, ipv6 ? "*:%d" : "0.0.0.0:%d", port),
                      "connect_address",
                      site_format(site, ipv6 ? "[%s]:%d" : "%s:%d", address, port));
@@ -84,21 +83,20 @@ static json_t *restapi_section(struct site *site, const struct site_member *memb
 
 static json_t *bootstrap_section(struct site *site, const struct site_member *member)
 {
-    json_t *delay = json_object_get(member->cluster, "early_failover");
-    json_t *dcs = json_pack("{sb sb si si si}", "synchronous_mode", true, "failsafe_mode", true,
-                            "ttl", SITE_TTL_S, "retry_timeout", SITE_RETRY_TIMEOUT_S, "loop_wait",
-                            PATRONI_RECOMMENDED_LOOP_WAIT_S);
-    json_t *postgresql = site_child(dcs, "postgresql");
+    json_t *dcs = site_basic_dynamic(site, member->cluster);
+    const json_int_t wal_mb = site_number(member->cluster, "retained_wal_mb", 0);
 
-    put(postgresql, "use_pg_rewind", json_true());
-    site_set(site_child(postgresql, "parameters"), "wal_sender_timeout",
-             site_format(site, "%ds", PATRONI_RECOMMENDED_WAL_SENDER_TIMEOUT_S));
-    if (delay != NULL) {
-        (void)json_object_set(site_child(dcs, "proconsul"), "early_failover", delay);
+    /* Before version 4, Patroni drops the slot of a member that is down for longer than the ttl. */
+    if (wal_mb > 0) {
+        json_t *parameters = site_section(site, dcs, "postgresql.parameters");
+
+        site_set(parameters, "wal_keep_size", site_format(site, "%lldMB", wal_mb));
+        site_set(parameters, "max_slot_wal_keep_size", site_format(site, "%lldMB", wal_mb));
     }
-    /* Patroni 3.0 does not validate without this pg_hba, although postgresql.pg_hba replaces it. */
-    return json_pack("{so s[s{ss}] s[s]}", "dcs", dcs, "initdb", "data-checksums", "encoding",
-                     "UTF8", "pg_hba", "local all all peer");
+    /* Every host has the locale C.UTF-8. Patroni 3.0 does not validate without this pg_hba,
+     * although postgresql.pg_hba replaces it. */
+    return json_pack("{sO s[s{ss}{ss}] s[s]}", "dcs", dcs, "initdb", "data-checksums", "encoding",
+                     "UTF8", "locale", "C.UTF-8", "pg_hba", "local all all peer");
 }
 
 static json_t *postgresql_section(struct site *site, const struct site_member *member)
@@ -112,6 +110,9 @@ static json_t *postgresql_section(struct site *site, const struct site_member *m
     if (site_rest_port(member->cluster) != SITE_DEFAULT_REST_PORT) {
         site_set(section, "pgpass", site_format(site, POSTGRES_HOME "/%s.pgpass", member->scope));
     }
+    /* Patroni would otherwise log in at `localhost`, and any local user can listen on ::1. */
+    put(section, "use_unix_socket", json_true());
+    put(section, "use_unix_socket_repl", json_true());
     site_set(site_child(section, "parameters"), "unix_socket_directories", "/run/postgresql");
     json_t *logins = site_child(section, "authentication");
 
@@ -126,7 +127,9 @@ static void add_basics(struct site *site, const struct site_member *member, cons
 
     site_set(settings, "scope", member->scope);
     site_set(settings, "namespace", site_setting(site, "namespace"));
-    site_set(settings, "name", member->name);
+    site_set(
+        settings, "name",
+        site_format(site, "%s%s", member->name, json_get_text(member->cluster, "member_suffix")));
     put(settings, "consul",
         json_pack("{ss ss sb ss}", "host", "127.0.0.1:8500", "token", token, "register_service",
                   true, "service_check_interval", "2s"));
@@ -142,78 +145,27 @@ static void add_generated(struct site *site, const struct site_member *member, c
     site_add_max_connections(site, member);
 }
 
-/* --- access to PostgreSQL --- */
+/* --- the derived settings --- */
 
-static void admit(struct site *site, json_t *postgresql, const char *source, bool replication)
+/* Patroni takes only one option from each item. */
+static void split_initdb_options(struct site *site, json_t *bootstrap)
 {
-    site_list_add(postgresql, "pg_hba", site_format(site, "host all all %s scram-sha-256", source));
-    if (replication) {
-        site_list_add(postgresql, "pg_hba",
-                      site_format(site, "host replication replicator %s scram-sha-256", source));
-    }
-}
-
-/* Appends to the operator's rules, which thus take precedence. The members and the application
- * hosts are named, because they may be in other subnets. */
-static void add_access_rules(struct site *site, const struct site_member *member,
-                             json_t *postgresql)
-{
-    const char *name;
-    json_t *host;
-
-    site_list_add(postgresql, "pg_hba", "local all all peer");
-    admit(site, postgresql, "samenet", true);
-    json_object_foreach(site->hosts, name, host)
-    {
-        const char *address = json_get_text(host, "address");
-        const bool is_member = site_list_has(member->cluster, "hosts", name);
-        const int bits = strchr(address, ':') != NULL ? 128 : 32;
-
-        if (address[0] != '\0' && (is_member || site_list_has(host, "uses", member->scope))) {
-            admit(site, postgresql, site_format(site, "%s/%d", address, bits), is_member);
-        }
-    }
-}
-
-/* --- the operator's settings --- */
-
-/* Merges the blocks of `local` into `settings`, where any other value replaces the present one. The
- * parser makes a list of a repeated block. HCL_DEPTH_MAX bounds the recursion. */
-static void merge(json_t *settings, json_t *local, bool top)
-{
+    const json_t *given = json_object_get(bootstrap, "initdb");
+    json_t *options = site_keep(site, json_array()), *value;
     const char *key;
-    json_t *value;
 
-    for (size_t i = 0; i < json_array_size(local); i++) {
-        merge(settings, json_array_get(local, i), top);
-    }
-    json_object_foreach(local, key, value)
-    {
-        const json_t *present = json_object_get(settings, key);
-        const bool blocks = json_is_object(json_array_get(value, 0));
-        const bool is_section = json_is_object(present) || (top && present == NULL);
+    for (size_t i = 0; i < json_array_size(given); i++) {
+        json_t *item = json_array_get(given, i);
 
-        if (is_section && (blocks || json_is_object(value))) {
-            merge(site_child(settings, key), value, false);
-        } else {
-            put(settings, key, json_deep_copy(value));
+        if (!json_is_object(item)) {
+            (void)json_array_append(options, item);
+        }
+        json_object_foreach(item, key, value)
+        {
+            (void)json_array_append_new(options, json_pack("{sO}", key, value));
         }
     }
-}
-
-static bool merge_local(struct site *site, json_t *settings, const char *name)
-{
-    merge(settings, json_object_get(site->local, name), true);
-    const json_t *postgresql = json_object_get(settings, "postgresql");
-    const json_t *rules = json_object_get(postgresql, "pg_hba");
-    bool good = json_is_object(postgresql) && (rules == NULL || json_is_array(rules));
-
-    for (size_t i = 0; good && i < json_array_size(rules); i++) {
-        good = json_is_string(json_array_get(rules, i));
-    }
-    return good ||
-           site_error(site, "%s: postgresql must be a block, and its pg_hba a list of quoted rules",
-                      site_path(site, name));
+    (void)json_object_set(bootstrap, "initdb", options);
 }
 
 /* Patroni 3.0 does not validate without this login. It follows the local settings, because Patroni
@@ -230,14 +182,12 @@ static void add_rewind_login(json_t *postgresql)
 /* Adds and checks whatever depends on settings that a local one may have replaced. */
 static bool add_derived(struct site *site, const struct site_member *member)
 {
-    json_t *postgresql = json_object_get(member->settings, "postgresql");
-
     if (!site_add_patroni_tls(site, member)) {
         return false;
     }
-    add_rewind_login(postgresql);
-    add_access_rules(site, member, postgresql);
-    return true;
+    split_initdb_options(site, json_object_get(member->settings, "bootstrap"));
+    add_rewind_login(json_object_get(member->settings, "postgresql"));
+    return site_add_access_rules(site, member);
 }
 
 /* --- the file --- */
@@ -269,8 +219,7 @@ bool site_add_patroni_config(struct site *site, const char *scope, const char *n
     struct buffer text = {0};
 
     add_generated(site, &member, token);
-    if (!merge_local(site, settings, site_local_patroni(site, scope, NULL)) ||
-        !merge_local(site, settings, site_local_patroni(site, scope, name))) {
+    if (!site_apply_local_patroni(site, &member)) {
         return false;
     }
     const char *missing = find_missing(site, &member, settings);
@@ -284,6 +233,7 @@ bool site_add_patroni_config(struct site *site, const char *scope, const char *n
         return false;
     }
     (void)json_object_set(site->members, site_format(site, "%s/%s", scope, name), settings);
+    site_add_dynamic(site, &member);
     buffer_append_text(&text, "# Patroni reads the section bootstrap only when it creates the "
                               "cluster. Later, use `patronictl edit-config`.\n" SITE_GENERATED);
     site_put_yaml(&text, settings, 0);

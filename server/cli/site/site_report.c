@@ -4,7 +4,6 @@
 
 #include "kv/util/macros.h"
 #include "server/base/hcl.h"
-#include "server/base/shell.h"
 #include "server/cli/site/site_internal.h"
 
 #define RELOAD "reload the agent"
@@ -172,18 +171,14 @@ static void print_changes(struct site *site)
 static void print_command(struct site *site, const char *owner)
 {
     const char *verb = "revoke";
-    struct buffer words = {0};
 
     if (owner[0] == '\0') {
         owner = "-unused";
     } else if (json_object_get(site->hosts, owner) == NULL) {
         verb = "remove";
     }
-    shell_put_word(&words, slice_from_text(site->dir));
-    buffer_append_char(&words, ' ');
-    shell_put_word(&words, slice_from_text(owner));
-    (void)printf("    proconsul site %s -dir %s\n", verb,
-                 json_slice(site_keep_buffer(site, &words)).data);
+    (void)printf("    proconsul site %s -dir %s %s\n", verb, site_shell_word(site, site->dir),
+                 site_shell_word(site, owner));
 }
 
 static void print_leftovers(struct site *site)
@@ -237,6 +232,7 @@ void site_report(struct site *site, const char *saved)
     {
         cli_say("==> %s\n", name);
     }
+    site_dynamic_report(site);
     site_choices_report(site);
     print_leftovers(site);
 }

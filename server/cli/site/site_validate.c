@@ -5,12 +5,16 @@
 #include <ctype.h>
 
 #include "kv/util/decimal.h"
+#include "kv/util/macros.h"
 #include "raft/raft.h"
 #include "server/cli/site/site_internal.h"
 #include "server/state/early/early.h"
 
 enum { NAME_BYTES_MAX = 63 };
-enum { PG_VERSION_MIN = 10, PG_VERSION_MAX = 99 }; /* Earlier versions lack SCRAM. */
+/* The rules of pg_hba need SCRAM, which came with version 10, and is initdb's default since 14. */
+enum { PG_VERSION_MIN = 10, PG_NEW_VERSION_MIN = 14, PG_VERSION_MAX = 99 };
+enum { RETAINED_WAL_MB_MIN = 16 }; /* Patroni ignores a lower wal_keep_size. */
+enum { UNPRIVILEGED_PORT_MIN = 1024, PGBOUNCER_PORT = 6432 };
 
 /* A name begins with a letter or digit, and otherwise has only these and `punctuation`. */
 struct name_rule {
@@ -19,6 +23,7 @@ struct name_rule {
 };
 
 static const struct name_rule host_rule = {"host name", "-.", false};
+static const struct name_rule member_rule = {"name with member_suffix", "-_.", false};
 static const struct name_rule scope_rule = {"scope", "-_.", true};
 static const struct name_rule service_rule = {"service name", "-_.", false};
 static const struct name_rule alias_rule = {"alias", "-_", false};
@@ -115,6 +120,58 @@ static bool check_port(struct site *site, const char *scope, const json_t *clust
                          rival);
 }
 
+/* Returns why a member of the cluster cannot listen on `port`, or NULL. */
+static const char *port_obstacle(const struct site *site, const json_t *cluster, json_int_t port)
+{
+    static const int agent_ports[] = {8300, 8301, 8302, 8500, 8501, 8600};
+    const char *name;
+
+    for (size_t i = 0; i < ARRAY_COUNT(agent_ports); i++) {
+        if (port == agent_ports[i]) {
+            return "Proconsul uses that port";
+        }
+    }
+    for (size_t i = 0; (name = site_item(cluster, "hosts", i)) != NULL; i++) {
+        if (port == PGBOUNCER_PORT &&
+            site_item(json_object_get(site->hosts, name), "uses", 0) != NULL) {
+            return "PgBouncer uses that port on a host of the cluster";
+        }
+    }
+    if (port < UNPRIVILEGED_PORT_MIN && site_configures_patroni(cluster)) {
+        return "only root can listen on a port below 1024";
+    }
+    return NULL;
+}
+
+/* A cluster that already runs at such a port shows that the operator has made room for it. */
+static bool check_port_is_free(struct site *site, const char *scope, const char *key,
+                               const char *option)
+{
+    const json_t *cluster = json_object_get(site->clusters, scope);
+    const json_int_t port = site_number(cluster, key, 0);
+    const char *obstacle = port != 0 ? port_obstacle(site, cluster, port) : NULL;
+
+    return obstacle == NULL ||
+           !(site_is_new(site, scope) ||
+             site_list_has(site_options(site), option, site_format(site, "%lld", port))) ||
+           site_error_at(site, cluster, key, "The %s of %s cannot be %lld, because %s", key, scope,
+                         port, obstacle);
+}
+
+/* PostgreSQL recognizes its synchronous standby by the first 63 bytes of the member's name. */
+static bool check_member_names(struct site *site, const json_t *cluster)
+{
+    const char *suffix = json_get_text(cluster, "member_suffix"), *host;
+    bool good = true;
+
+    for (size_t i = 0; good && suffix[0] != '\0' && (host = site_item(cluster, "hosts", i)) != NULL;
+         i++) {
+        good = check_name(site, cluster, "member_suffix", &member_rule,
+                          site_format(site, "%s%s", host, suffix));
+    }
+    return good;
+}
+
 /* Returns the cluster's REST port, or 0 if the description does not determine it. */
 static int known_rest_port(const json_t *cluster)
 {
@@ -136,6 +193,10 @@ static const char *patroni_conflict(struct site *site, const char *scope, const 
     if (site_rest_port(cluster) == known_rest_port(neighbor) ||
         site_rest_port(cluster) == site_number(neighbor, "port", 0)) {
         return "rest_port";
+    }
+    if (site_number(cluster, "port", -1) == known_rest_port(neighbor) &&
+        !site_configures_patroni(neighbor)) {
+        return "port";
     }
     const bool same = strcmp(site_pg_data_dir(site, scope), site_pg_data_dir(site, other)) == 0;
 
@@ -162,7 +223,11 @@ static bool check_patroni(struct site *site, const char *scope, const json_t *cl
         }
     }
     return check_path(site, cluster, "pg_data_dir", "-pg-data-dir") &&
-           check_range(site, cluster, "pg_version", PG_VERSION_MIN, PG_VERSION_MAX) &&
+           check_range(site, cluster, "pg_version",
+                       site_is_new(site, scope) ? PG_NEW_VERSION_MIN : PG_VERSION_MIN,
+                       PG_VERSION_MAX) &&
+           check_range(site, cluster, "retained_wal_mb", RETAINED_WAL_MB_MIN, INT32_MAX) &&
+           check_member_names(site, cluster) && site_check_networks(site, cluster) &&
            check_range(site, cluster, "early_failover", EARLY_DELAY_MS_MIN / 1000,
                        EARLY_DELAY_MS_MAX / 1000);
 }
@@ -203,6 +268,8 @@ static bool check_cluster(struct site *site, const char *scope, const json_t *cl
     }
     return check_range(site, cluster, "port", 1, UINT16_MAX) &&
            check_range(site, cluster, "rest_port", 1, UINT16_MAX) &&
+           check_port_is_free(site, scope, "port", "port") &&
+           check_port_is_free(site, scope, "rest_port", "rest-port") &&
            (json_object_get(cluster, "port") == NULL || check_port(site, scope, cluster)) &&
            site_choices_check(site, cluster) && check_patroni(site, scope, cluster);
 }

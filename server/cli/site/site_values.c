@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "server/base/shell.h"
 #include "server/base/text.h"
 #include "server/cli/site/site_internal.h"
 
@@ -118,6 +119,43 @@ void site_put_json(struct buffer *out, const json_t *value)
 void site_note(struct site *site, const char *sentence)
 {
     site_set(site->notes, sentence, "");
+}
+
+const char *site_shell_word(struct site *site, const char *word)
+{
+    struct buffer text = {0};
+
+    shell_put_word(&text, slice_from_text(word));
+    return json_string_value(site_keep_buffer(site, &text));
+}
+
+/* HCL_DEPTH_MAX bounds the recursion. */
+const char *site_overlay(struct site *site, json_t *settings, json_t *later)
+{
+    const char *key, *flaw;
+    json_t *value;
+
+    json_object_foreach(later, key, value)
+    {
+        json_t *present = json_object_get(settings, key);
+
+        if (json_is_null(value)) {
+            (void)json_object_del(settings, key);
+        } else if (json_is_array(present) && json_is_array(value)) {
+            (void)json_array_extend(present, site_keep(site, json_deep_copy(value)));
+        } else if (json_is_array(present) && json_is_object(value)) {
+            (void)json_array_append_new(present, json_deep_copy(value));
+        } else if (json_is_object(value) && (present == NULL || json_is_object(present))) {
+            if ((flaw = site_overlay(site, site_child(settings, key), value)) != NULL) {
+                return site_format(site, "%s.%s", key, flaw);
+            }
+        } else if (json_is_array(present) || json_is_object(present)) {
+            return key;
+        } else {
+            (void)json_object_set_new(settings, key, json_deep_copy(value));
+        }
+    }
+    return NULL;
 }
 
 json_t *site_child(json_t *object, const char *key)

@@ -1,16 +1,18 @@
 """Tests the complete configuration of Patroni that `proconsul site` generates. No test here starts
 an agent. test_new_cluster.py runs the files."""
 import json
+import os
 import random
 import re
 
 import pytest
 import yaml
 
-from harness import blocks
+from harness import blocks, run_program
 from harness.topics.site_files import SERVERS, Directory, site, tree
 
 SHOP = f"create -server {SERVERS} -database s1,db=fd00::11 -scope shop -app app=10.1.0.21"
+DESCRIPTION = "description.hcl"
 # These mean something to YAML, to a format string or to a parser of Unicode.
 CHUNKS = [
     *"\"'\\#:-?,[]{}&*!|>%@`~ =/",
@@ -46,15 +48,15 @@ def test_a_new_cluster_has_the_recommended_settings(shop):
     recommended["postgresql"]["use_pg_rewind"] = True
     part = yaml.safe_load(shop.read("hosts/db/patroni-shop.yml"))
     whole = config(shop, "db")
+    parameters = whole["bootstrap"]["dcs"]["postgresql"].pop("parameters")
+    assert parameters.items() > recommended["postgresql"].pop("parameters").items()
+    assert parameters["wal_keep_size"] == parameters["max_slot_wal_keep_size"] == "2048MB"
+    for key in "pg_hba", "use_unix_socket", "use_unix_socket_repl":
+        assert whole["bootstrap"]["dcs"]["postgresql"].pop(key)
     assert whole["bootstrap"]["dcs"] == recommended | {"synchronous_mode": True}
+    assert {"locale": "C.UTF-8"} in whole["bootstrap"]["initdb"]
     assert whole["restapi"].items() > part.pop("restapi").items() and whole.items() > part.items()
     assert whole["restapi"]["connect_address"] == "[fd00::11]:8008"
-    assert {
-        "host replication replicator 10.0.0.1/32 scram-sha-256",
-        "host replication replicator fd00::11/128 scram-sha-256",
-        "host all all 10.1.0.21/32 scram-sha-256",
-    } < set(whole["postgresql"]["pg_hba"])
-    assert not re.search(r"replicator 10\.1|10\.0\.0\.2", str(whole))
 
 
 def test_the_options_reach_the_file_and_later_hosts_follow(shop):
@@ -119,7 +121,15 @@ def test_a_host_without_its_file_is_named(shop):
         ("-database a -scope x -existing -pg-version 17", "have no effect"),
         ("-database a -scope shop -pg-version 17", "has another pg_version"),
         ("-database a -scope shop -pg-data-dir /srv", "has another pg_data_dir"),
-        ("-database a -scope x -pg-version 9", "between 10 and 99"),
+        ("-database a -scope x -pg-version 13", "between 14 and 99"),
+        ("-database a -scope x -port 0x1538", "needs a decimal number"),
+        ("-database a -scope x -port 8500", "Proconsul uses"),
+        ("-database a -scope x -existing -rest-port 8301", "Proconsul uses"),
+        ("-database a -scope x -rest-port 443", "only root"),
+        ("-database a -app a -scope x -port 6432", "PgBouncer uses"),
+        ("-database a -scope x -network 10.0.5.7/24", "Invalid network"),
+        ("-database a -scope x -network all", "Invalid network"),
+        ("-database a -scope x -existing -network 10.0.5.0/24", "have no effect"),
         ("-database a -scope x -pg-data-dir=", "absolute path"),
         ("-database a -scope x -rest-port 65536", "between 1 and 65535"),
         ("-database a -scope x -rest-port 5432", "must differ"),
@@ -209,7 +219,8 @@ def test_local_settings_are_merged(shop):
     expected["tags"] = {"noloadbalance": True, "nosync": True}
     expected["bootstrap"]["dcs"]["ttl"] = 60
     expected["postgresql"]["parameters"]["shared_buffers"] = "2GB"
-    expected["postgresql"]["pg_hba"].insert(0, "host all all 10.0.5.0/24 scram-sha-256")
+    rules = expected["bootstrap"]["dcs"]["postgresql"]["pg_hba"]
+    rules.insert(0, "host all all 10.0.5.7/32 reject")
     assert config(shop) == expected
     assert config(shop, "db")["postgresql"]["parameters"]["shared_buffers"] == "1GB"
 
@@ -226,8 +237,43 @@ def test_local_settings_are_merged(shop):
         ("tags:\n  nosync: true\n", "shop.hcl:1:"),
         ("postgresql = 1", "must be a block"),
         ('postgresql { pg_hba = "host all all all reject" }', "list of quoted rules"),
+        ("postgresql { parameters = [] }", "postgresql.parameters must be a block"),
+        ('bootstrap { initdb = "data-checksums" }', "bootstrap.initdb must be"),
+        ('postgresql { authentication { replication { username = "a\\nb" } } }', "line break"),
+        ('bootstrap "dcs" "postgresql" { pg_hba = ["ldap ldapbindpasswd=x"] }', "with a secret"),
     ],
 )
 def test_flawed_local_settings_change_nothing(shop, text, message):
     shop.write("local/patroni/shop.hcl", text)
     assert message in shop.refuse("generate")
+
+
+def test_numbers_are_decimal(shop):
+    shop.run("add -database a=10.0.0.9 -scope x -port 05433 -rest-port 08009 -pg-version 017")
+    assert re.search(r"(?s)port = 5433.*rest_port = 8009.*pg_version = 17", shop.read(DESCRIPTION))
+    shop.edit("port = 5433", "port = 05433")
+    assert "without a leading zero" in shop.refuse("generate")
+
+
+def test_members_of_two_datacenters_have_different_names(tmp_path):
+    names = []
+    for datacenter, host in ("dc1", "db"), ("dc1", "db-dc2"), ("dc2", "db"), ("dc3", "db"):
+        (tmp_path / str(len(names))).mkdir()
+        directory = Directory(tmp_path / str(len(names)))
+        options = f"-datacenter {datacenter} -server {host}=10.0.0.1 -database {host}"
+        directory.run("create -scope shop " + options)
+        names.append(config(directory, host)["name"])
+    assert names == ["db", "db-dc2", "db_dc2", "db_dc3"]
+    assert "member_suffix" in directory.refuse("add -scope shop -database " + "d" * 60)
+
+
+def test_git_takes_only_the_description(shop):
+    shop.write("local/all.hcl", 'acl { tokens { dns = "a secret" } }')
+    shop.run("rotate tokens")
+    options = {"cwd": shop.path.parent, "env": {"PATH": os.environ["PATH"]}, "check": True}
+    for words in "init -q", "add site", "ls-files":
+        staged = run_program(["git", *words.split()], **options).stdout.split()
+    assert staged == ["site/.gitignore", "site/" + DESCRIPTION]
+    shop.write(".gitignore", "")
+    shop.run("generate")
+    assert shop.read(".gitignore") == ""

@@ -129,3 +129,8 @@ def start_generated_pgbouncer(host: Host, users: dict[str, str], local_settings:
     process = host.start("pgbouncer", *command, **run_as_owner(host.directory))
     wait_for("PgBouncer", lambda: "process up" in process.log(), 60)
     return process
+
+
+def printed_commands(output: str) -> list[str]:
+    """Returns the commands that bring a change to a running cluster's dynamic configuration."""
+    return re.findall(r"(?m)^    (patronictl .*)", output)

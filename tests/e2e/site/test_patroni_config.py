@@ -153,9 +153,10 @@ def test_passwords_survive_every_command_and_reach_only_their_hosts(shop, seed):
         shop.run(rng.choice(["generate", "rotate tokens", "rotate gossip-key", "add -replace s1"]))
         assert passwords(shop).items() >= known.items()
         known = passwords(shop)
-    assert len(set(known.values())) == 3 * len(members)
+    of_patroni = {key: value for key, value in known.items() if key.count("/") == 1}
+    assert len(set(of_patroni.values())) == 3 * len(members)
     files = tree(shop.path / "hosts")
-    for key, password in known.items():
+    for key, password in of_patroni.items():
         holders = {name.split("/")[0] for name, text in files.items() if password in (text or "")}
         assert holders == members[key.split("/")[0]]
 

@@ -25,6 +25,21 @@ bool cidr_parse(const char *text, struct cidr *out)
     return inet_pton(out->ip_size == 4 ? AF_INET : AF_INET6, ip, out->ip) == 1;
 }
 
+struct cidr cidr_of_address(struct slice text)
+{
+    char copy[INET6_ADDRSTRLEN] = "";
+    struct cidr network = {0};
+
+    (void)slice_copy_text(text, copy, sizeof(copy)); /* A longer text is no address. */
+    if (inet_pton(AF_INET, copy, network.ip) == 1) {
+        network.ip_size = sizeof(struct in_addr);
+    } else if (inet_pton(AF_INET6, copy, network.ip) == 1) {
+        network.ip_size = sizeof(struct in6_addr);
+    }
+    network.bits = (uint8_t)(network.ip_size * 8);
+    return network;
+}
+
 bool cidr_has(const struct cidr *cidr, const uint8_t *ip, uint8_t ip_size)
 {
     const size_t bytes = cidr->bits / 8;

@@ -7,6 +7,8 @@
 #include <stdint.h>
 #include <sys/socket.h>
 
+#include "kv/util/slice.h"
+
 struct cidr {
     uint8_t ip[16];
     uint8_t ip_size; /* 4 for IPv4, 16 for IPv6 */
@@ -16,6 +18,8 @@ struct cidr {
 /* Parses "address/bits" into `*out`. Returns false if `text` is not a valid network, in which case
  * `*out` is unspecified. */
 bool cidr_parse(const char *text, struct cidr *out);
+/* Returns the network of just the IP address in `text`. Its ip_size is 0 for any other text. */
+struct cidr cidr_of_address(struct slice text);
 /* Returns whether the network contains `ip`, which is 4 or 16 bytes in network byte order. */
 bool cidr_has(const struct cidr *cidr, const uint8_t *ip, uint8_t ip_size);
 

@@ -11,8 +11,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     for (enum hcl_syntax syntax = HCL_SYNTAX_HCL; syntax <= HCL_SYNTAX_JSON; syntax++) {
-        const struct hcl_options options = {
-            .syntax = syntax, .positions = json_object(), .replaced = json_array()};
+        const struct hcl_options options = {.syntax = syntax,
+                                            .repeats = size % 2 == 0 ? HCL_REPEATS_REPLACE
+                                                                     : HCL_REPEATS_MERGE,
+                                            .positions = json_object(),
+                                            .replaced = json_array()};
         struct errmsg err = {""};
         json_t *root = hcl_parse_with(slice_from((const char *)data, size), options, &err);
 

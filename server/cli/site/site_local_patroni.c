@@ -45,6 +45,8 @@ static const struct {
     {"postgresql.parameters.cluster_name", "has no effect, because Patroni sets it to the scope"},
     {"postgresql.parameters.hot_standby", "has no effect, because Patroni always turns it on"},
     {"postgresql.parameters.synchronous_standby_names", "has no effect with synchronous_mode"},
+    {"postgresql.pg_hba_primary", "replaces the generated rules since Patroni 5"},
+    {"postgresql.pg_hba_replica", "replaces the generated rules since Patroni 5"},
     {"postgresql.parameters.hba_file", "replaces all rules of pg_hba. Patroni needs the generated `local` ones in that file"},
 };
 /* clang-format on */

@@ -316,6 +316,18 @@ static const struct kind {
          "Whoever reaches it, as {Detail} does, can reconfigure the cluster and run commands on "
          "its hosts. Add a password in the order of "
          "docs/how-to/patroni-settings.md#protect-the-rest-api."},
+    [DOCTOR_PATRONI_HBA_LOCKOUT] =
+        {"patroni-pg-hba-lockout", WARNING, 0,
+         "The pg_hba in the dynamic configuration of Patroni cluster {Cluster} locks out {Detail}.",
+         "Open connections continue, but the next restart or failover can fail. Add the rules with "
+         "`patronictl edit-config`. If the members' files have their own list, delete this one."},
+    [DOCTOR_PATRONI_HBA_IGNORED] =
+        {"patroni-pg-hba-ignored", WARNING, 0,
+         "Patroni cluster {Cluster} has a pg_hba in its dynamic configuration, which {Detail} "
+         "ignores.",
+         "The list in that member's file takes precedence. Put the rules into the site's local "
+         "settings and delete the dynamic list, or follow "
+         "docs/how-to/upgrade-cluster.md#move-pg_hba-to-the-dynamic-configuration."},
     [DOCTOR_PATRONI_ASYNCHRONOUS] =
         {"patroni-asynchronous", INFO, 0,
          "Patroni cluster {Cluster} does not use synchronous_mode.",

@@ -202,20 +202,15 @@ static void cluster_check_registration(const struct cluster *cluster, const json
     }
 }
 
-static void cluster_check_api(const struct cluster *cluster, struct slice node, struct slice value)
-{
-    if (value.size <= PATRONI_VALUE_BYTES_MAX) {
-        doctor_rest_api_add(cluster->round, cluster->subject, node,
-                            patroni_report_parse(value).api_url);
-    }
-}
-
-static void cluster_check_members(const struct cluster *cluster)
+static void cluster_check_members(const struct cluster *cluster,
+                                  const struct patroni_config *config)
 {
     struct doctor_findings *findings = &cluster->round->findings;
     const json_t *members = json_object_get(cluster->status, "Members");
     struct buffer fragile = {0}; /* the members whose session depends on serfHealth */
     const bool switching = cluster_is_switching(cluster);
+    struct doctor_member present[MEMBERS_MAX];
+    size_t count = 0;
 
     for (size_t i = 0; i < json_array_size(members) && i < MEMBERS_MAX; i++) {
         const json_t *member = json_array_get(members, i);
@@ -233,7 +228,11 @@ static void cluster_check_members(const struct cluster *cluster)
             !session_find(cluster->txn, &entry.session, &session)) {
             continue;
         }
-        cluster_check_api(cluster, session.node, entry.value);
+        if (entry.value.size <= PATRONI_VALUE_BYTES_MAX) {
+            present[count++] = (struct doctor_member){name, entry.value};
+            doctor_rest_api_add(cluster->round, cluster->subject, session.node,
+                                patroni_report_parse(entry.value).api_url);
+        }
         if (session_names_check(&session, SLICE_LITERAL("serfHealth"))) {
             buffer_append_text(&fragile, fragile.size > 0 ? ", " : "");
             buffer_append_slice(&fragile, name);
@@ -244,6 +243,7 @@ static void cluster_check_members(const struct cluster *cluster)
                    (int)fragile.size, fragile.data);
     }
     buffer_deinit(&fragile);
+    doctor_check_pg_hba(findings, cluster->subject, config->postgresql, present, count);
 }
 
 /* --- Citus --- */
@@ -390,7 +390,7 @@ static void cluster_check(struct doctor_round *round, struct store_txn *txn, con
 
         cluster_check_settings(&cluster, &config);
         cluster_check_early_failover(&cluster);
-        cluster_check_members(&cluster);
+        cluster_check_members(&cluster, &config);
         cluster_check_coordinator(&cluster);
     }
     json_decref(cluster.subject.needs);

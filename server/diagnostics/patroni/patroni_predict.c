@@ -5,6 +5,7 @@
 
 #include "server/diagnostics/patroni/patroni_predict.h"
 
+#include "server/base/cidr.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/patroni/patroni.h"
 
@@ -286,6 +287,28 @@ static enum patroni_outcome replica_streams(const struct member *replica)
         return PATRONI_NO;
     }
     return PATRONI_UNKNOWN;
+}
+
+/* Returns true if another host streams from the leader under the replica's name, as a standby
+ * leader in a second datacenter may. One connection from an unexpected address is no evidence while
+ * the replica follows, because NAT or a second interface gives the same picture. */
+static bool replica_has_namesake(const struct model *model, const struct member *replica)
+{
+    struct slice rows = model->source.senders, address = SLICE_EMPTY, host;
+    struct patroni_sender sender;
+    uint32_t port;
+
+    while (patroni_api_next_sender(&rows, &sender)) {
+        if (sender.address.size > 0 && slice_equal_nocase(sender.name, replica->name)) {
+            if (address.size > 0 && !slice_equal(address, sender.address)) {
+                return true;
+            }
+            address = sender.address;
+        }
+    }
+    return address.size > 0 && replica->follows == PATRONI_NO &&
+           patroni_member_endpoint(replica->key->text, &host, &port) &&
+           cidr_of_address(host).ip_size > 0 && !slice_equal_nocase(host, address);
 }
 
 /* --- commits --- */
@@ -702,6 +725,9 @@ static void predict_warnings(const struct model *model)
         note(model, PREDICT_API_SILENT, leader);
     }
     for (const struct member *replica = model->replicas; replica < model->end; replica++) {
+        if (model->sync_active && replica->synchronous && replica_has_namesake(model, replica)) {
+            note(model, PREDICT_AMBIGUOUS_STANDBY, replica);
+        }
         if (!is_lasting(model, patroni_history_of(model->facts->history, replica->name).down_ms)) {
             continue;
         }

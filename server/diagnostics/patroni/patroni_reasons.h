@@ -131,6 +131,11 @@ REASON(CANDIDATE_BEHIND, "candidate-behind", LOSES_COMMITS, YES, NONE,
 REASON(LOCAL_COMMIT, "local-commit", LOSES_COMMITS, MAYBE, LOSSY_FAILOVER,
        "synchronous_commit keeps commits from waiting for the synchronous standbys.",
        "Set it to on, or turn synchronous_mode off.")
+REASON(AMBIGUOUS_STANDBY, "ambiguous-standby", LOSES_COMMITS, MAYBE, LOSSY_FAILOVER,
+       "Another host replicates from {Holder} under the name {Subject}, and can confirm commits in "
+       "that standby's place.",
+       "Find it in pg_stat_replication, and rename it as in "
+       "docs/how-to/upgrade-cluster.md#rename-the-members.")
 REASON(ASYNCHRONOUS, "asynchronous", LOSES_COMMITS, MAYBE, NONE,
        "Replication is asynchronous, so a failover can lose the latest commits.", "")
 REASON(SYNCHRONOUS, "synchronous", LOSES_COMMITS, NO, NONE,

@@ -257,6 +257,7 @@ bool patroni_api_next_sender(struct slice *rows, struct patroni_sender *sender)
     for (struct slice row; patroni_json_next(rows, &row);) {
         if (patroni_json_is(patroni_json_find(row, "state"), "streaming")) {
             sender->name = patroni_json_text(patroni_json_find(row, "application_name"));
+            sender->address = patroni_json_text(patroni_json_find(row, "client_addr"));
             sender->garbled = sender->name.size == 0 || search(sender->name, "?") != NULL ||
                               sender->name.size >= APPLICATION_NAME_BYTES_MAX;
             sender->sync_state = sync_state_of(patroni_json_find(row, "sync_state"));

@@ -81,6 +81,7 @@ enum patroni_sync_state {
 /* A row of pg_stat_replication for a standby that is streaming. */
 struct patroni_sender {
     struct slice name;
+    struct slice address; /* client_addr, or empty */
     enum patroni_sync_state sync_state;
     bool garbled; /* PostgreSQL may have cut off the name, or replaced characters in it. */
 };

@@ -1,5 +1,5 @@
 /* Fuzzes the reports that hosts send during a run of doctor. Each line of the input is one
- * server's. The same lines also stand for a dynamic configuration with pg_hba, and two members. */
+ * server's. */
 
 #include <assert.h>
 #include <stdlib.h>
@@ -25,11 +25,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         (void)doctor_hosts_take_report(&round, &round.hosts[i].ticket, lines[i]);
     }
     doctor_hosts_compare(&round);
-    const struct doctor_member members[] = {{SLICE_LITERAL("b"), lines[1]},
-                                            {SLICE_LITERAL("c"), lines[2]}};
-
-    doctor_check_pg_hba(&round.findings, (struct doctor_subject){.leader_key = "service/a/leader"},
-                        lines[0], members, 2);
     buffer_append_char(&out, '{');
     doctor_put_findings(&round.findings, &(struct caller){.unrestricted = size % 2 == 0}, &out);
     buffer_append_char(&out, '}');

@@ -10,6 +10,7 @@
 #include "server/diagnostics/patroni/patroni_predict.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/commands/command.h"
+#include "server/state/patroni/patroni_hba.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/patroni/patroni_timing.h"
@@ -41,7 +42,10 @@ static void fuzz_documents(struct slice input)
     json_t *root = json_loadb(input.data, input.size, JSON_ALLOW_NUL, NULL);
     const json_t *standbys = json_object_get(root, "sync_standby");
     struct buffer storage = {0};
+    const struct patroni_hba_member members[] = {{SLICE_LITERAL("a"), input},
+                                                 {SLICE_LITERAL("b"), SLICE_EMPTY}};
 
+    (void)patroni_hba_check(&config, members, 2, &(struct slice){0});
     assert(config.malformed == (input.size > 0 && !patroni_json_is_object(input)));
     for (size_t i = 0; i < sizeof(versions) / sizeof(versions[0]); i++) {
         const bool unclear = patroni_config_timeouts(&config, versions[i]).unclear;

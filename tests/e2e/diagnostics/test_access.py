@@ -67,11 +67,11 @@ def test_status_makes_no_promise_for_a_standby_with_a_namesake(server):
         body = json.loads(records.response()) | {"replication": rows}
         records.write_check(primary, json.dumps(body))
 
-        def answer():
+        def prediction():
             return records.clusters(server)["service/names/leader"]["Prediction"]["LosesCommits"]
 
-        wait_for(reason, lambda: answer()["Reason"] == reason)
-        return answer()["Answer"]
+        wait_for(reason, lambda: prediction()["Reason"] == reason)
+        return prediction()["Answer"]
 
     assert expect("ambiguous-standby", replica.address, "10.0.1.2") == "maybe"
     assert expect("synchronous", replica.address, replica.address) == "no"  # It has reconnected.

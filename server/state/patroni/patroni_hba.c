@@ -1,14 +1,14 @@
-/* Checks the pg_hba in a cluster's dynamic configuration. A missing rule ends no session, so it
- * would show only at the next restart or failover.
+/* A missing rule ends no session, so it would show only at the next restart or failover.
  *
  * The names of Patroni's users are unknown here, and so are those of hosts and the use of TLS. A
  * connection therefore counts as locked out only if no reading of the rules admits it. */
+
+#include "server/state/patroni/patroni_hba.h"
 
 #include <stdio.h>
 #include <string.h>
 
 #include "server/base/cidr.h"
-#include "server/diagnostics/doctor/doctor_internal.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_report.h"
 
@@ -119,10 +119,10 @@ static bool admits_patroni(struct slice postgresql, struct slice rules, bool rep
 
 /* Returns the first member that cannot replicate, or NULL. If the rules fit no member's address,
  * the members may well connect from other ones, as through NAT. */
-static const struct doctor_member *
-find_unreplicated(struct slice rules, const struct doctor_member *members, size_t count)
+static const struct patroni_hba_member *
+find_unreplicated(struct slice rules, const struct patroni_hba_member *members, size_t count)
 {
-    const struct doctor_member *first = NULL;
+    const struct patroni_hba_member *first = NULL;
     bool addresses_count = !may_admit(rules, (struct connection){.replication = true});
 
     for (size_t i = 0; i < count; i++) {
@@ -138,37 +138,39 @@ find_unreplicated(struct slice rules, const struct doctor_member *members, size_
     return addresses_count && count > 1 ? first : NULL;
 }
 
-void doctor_check_pg_hba(struct doctor_findings *findings, struct doctor_subject cluster,
-                         struct slice postgresql, const struct doctor_member *members, size_t count)
+enum patroni_hba_flaw patroni_hba_check(const struct patroni_config *config,
+                                        const struct patroni_hba_member *members, size_t count,
+                                        struct slice *member)
 {
+    const struct slice postgresql = config->postgresql;
     const struct slice rules = patroni_json_get(postgresql, "pg_hba");
     struct slice rest = rules, first;
 
     if (!patroni_json_next(&rest, &first)) {
-        return;
+        return PATRONI_HBA_NO_FLAW;
     }
     for (size_t i = 0; i < count; i++) {
         const struct slice tags = patroni_report_parse(members[i].value).tags_json;
 
         if (patroni_json_is(patroni_json_get(tags, "pg_hba"), "files")) {
-            doctor_add(findings, DOCTOR_PATRONI_HBA_IGNORED, cluster, "%.*s",
-                       (int)members[i].name.size, members[i].name.data);
-            return;
+            *member = members[i].name;
+            return PATRONI_HBA_IGNORED;
         }
     }
     /* Since Patroni 5, these replace the list on a member with that role. */
     if (patroni_json_get(postgresql, "pg_hba_primary").size > 0 ||
         patroni_json_get(postgresql, "pg_hba_replica").size > 0) {
-        return;
+        return PATRONI_HBA_NO_FLAW;
     }
-    const struct doctor_member *member = find_unreplicated(rules, members, count);
-
     if (!admits_patroni(postgresql, rules, false) ||
         (count > 1 && !admits_patroni(postgresql, rules, true))) {
-        doctor_add(findings, DOCTOR_PATRONI_HBA_LOCKOUT, cluster, "%s",
-                   "Patroni's own connections");
-    } else if (member != NULL) {
-        doctor_add(findings, DOCTOR_PATRONI_HBA_LOCKOUT, cluster, "replication to %.*s",
-                   (int)member->name.size, member->name.data);
+        return PATRONI_HBA_NO_PATRONI;
     }
+    const struct patroni_hba_member *unreplicated = find_unreplicated(rules, members, count);
+
+    if (unreplicated == NULL) {
+        return PATRONI_HBA_NO_FLAW;
+    }
+    *member = unreplicated->name;
+    return PATRONI_HBA_NO_REPLICATION;
 }

@@ -7,10 +7,10 @@
 #include "server/agent/primary/declare_rule.h"
 #include "server/base/json.h"
 #include "server/cluster/readers/patroni_lag.h"
+#include "server/diagnostics/doctor/doctor_internal.h"
 #include "server/diagnostics/patroni/patroni_predict.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/commands/command.h"
-#include "server/state/patroni/patroni_hba.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/patroni/patroni_timing.h"
@@ -42,10 +42,13 @@ static void fuzz_documents(struct slice input)
     json_t *root = json_loadb(input.data, input.size, JSON_ALLOW_NUL, NULL);
     const json_t *standbys = json_object_get(root, "sync_standby");
     struct buffer storage = {0};
-    const struct patroni_hba_member members[] = {{SLICE_LITERAL("a"), input},
-                                                 {SLICE_LITERAL("b"), SLICE_EMPTY}};
+    const struct doctor_member members[] = {{SLICE_LITERAL("a"), input},
+                                            {SLICE_LITERAL("b"), SLICE_EMPTY}};
+    struct doctor_findings findings = {0};
 
-    (void)patroni_hba_check(&config, members, 2, &(struct slice){0});
+    doctor_check_pg_hba(&findings, (struct doctor_subject){.leader_key = "a/leader"}, &config,
+                        members, 2);
+    doctor_findings_deinit(&findings);
     assert(config.malformed == (input.size > 0 && !patroni_json_is_object(input)));
     for (size_t i = 0; i < sizeof(versions) / sizeof(versions[0]); i++) {
         const bool unclear = patroni_config_timeouts(&config, versions[i]).unclear;

@@ -79,6 +79,16 @@ bool doctor_names_step(struct doctor_round *round);
 /* Reports the critical health checks that do not merely reflect a Patroni member's role. */
 bool doctor_checks_step(struct doctor_round *round);
 
+struct patroni_config;
+struct doctor_member {
+    struct slice name, value; /* `value` is that of its member key. */
+};
+/* Reports a pg_hba that a member ignores, or that locks out Patroni or replication. Borrows the
+ * arguments, and accepts any bytes. */
+void doctor_check_pg_hba(struct doctor_findings *findings, struct doctor_subject cluster,
+                         const struct patroni_config *config, const struct doctor_member *members,
+                         size_t count);
+
 /* Plans a request to the REST API of a member of `cluster`, unless its `node` is not alive. Only
  * the scheme and the port of `api_url` count. Borrows the arguments. */
 void doctor_rest_api_add(struct doctor_round *round, struct doctor_subject cluster,

@@ -14,7 +14,6 @@
 #include "server/consensus/consensus.h"
 #include "server/diagnostics/doctor/doctor_internal.h"
 #include "server/state/patroni/patroni_config.h"
-#include "server/state/patroni/patroni_hba.h"
 #include "server/state/patroni/patroni_keys.h"
 #include "server/state/patroni/patroni_read.h"
 #include "session/session.h"
@@ -203,30 +202,6 @@ static void cluster_check_registration(const struct cluster *cluster, const json
     }
 }
 
-static void cluster_check_rules(const struct cluster *cluster, const struct patroni_config *config,
-                                const struct patroni_hba_member *members, size_t count)
-{
-    struct doctor_findings *findings = &cluster->round->findings;
-    struct slice name = SLICE_EMPTY;
-
-    switch (patroni_hba_check(config, members, count, &name)) {
-    case PATRONI_HBA_NO_FLAW:
-        break;
-    case PATRONI_HBA_IGNORED:
-        doctor_add(findings, DOCTOR_PATRONI_HBA_IGNORED, cluster->subject, "%.*s", (int)name.size,
-                   name.data);
-        break;
-    case PATRONI_HBA_NO_PATRONI:
-        doctor_add(findings, DOCTOR_PATRONI_HBA_LOCKOUT, cluster->subject, "%s",
-                   "Patroni's own connections");
-        break;
-    case PATRONI_HBA_NO_REPLICATION:
-        doctor_add(findings, DOCTOR_PATRONI_HBA_LOCKOUT, cluster->subject, "replication to %.*s",
-                   (int)name.size, name.data);
-        break;
-    }
-}
-
 static void cluster_check_members(const struct cluster *cluster,
                                   const struct patroni_config *config)
 {
@@ -234,7 +209,7 @@ static void cluster_check_members(const struct cluster *cluster,
     const json_t *members = json_object_get(cluster->status, "Members");
     struct buffer fragile = {0}; /* the members whose session depends on serfHealth */
     const bool switching = cluster_is_switching(cluster);
-    struct patroni_hba_member present[MEMBERS_MAX];
+    struct doctor_member present[MEMBERS_MAX];
     size_t count = 0;
 
     for (size_t i = 0; i < json_array_size(members) && i < MEMBERS_MAX; i++) {
@@ -254,7 +229,7 @@ static void cluster_check_members(const struct cluster *cluster,
             continue;
         }
         if (entry.value.size <= PATRONI_VALUE_BYTES_MAX) {
-            present[count++] = (struct patroni_hba_member){name, entry.value};
+            present[count++] = (struct doctor_member){name, entry.value};
             doctor_rest_api_add(cluster->round, cluster->subject, session.node,
                                 patroni_report_parse(entry.value).api_url);
         }
@@ -268,7 +243,7 @@ static void cluster_check_members(const struct cluster *cluster,
                    (int)fragile.size, fragile.data);
     }
     buffer_deinit(&fragile);
-    cluster_check_rules(cluster, config, present, count);
+    doctor_check_pg_hba(findings, cluster->subject, config, present, count);
 }
 
 /* --- Citus --- */

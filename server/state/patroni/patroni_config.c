@@ -324,3 +324,28 @@ const char *patroni_config_unclear(const struct patroni_config *config, uint64_t
     }
     return NULL;
 }
+
+struct patroni_access patroni_config_access(const struct patroni_config *config)
+{
+    const struct slice section = config->postgresql, rules = patroni_json_get(section, "pg_hba");
+    struct slice rest = rules, first;
+    const bool applies = patroni_json_next(&rest, &first) &&
+                         patroni_json_get(section, "pg_hba_primary").size == 0 &&
+                         patroni_json_get(section, "pg_hba_replica").size == 0;
+
+    return (struct patroni_access){
+        .rules = applies ? rules : SLICE_EMPTY,
+        .socket = patroni_json_is_true(patroni_json_get(section, "use_unix_socket")),
+        .replication_socket =
+            patroni_json_is_true(patroni_json_get(section, "use_unix_socket_repl")),
+    };
+}
+
+bool patroni_next_rule(struct slice *rules, struct slice *escaped)
+{
+    struct slice rule = SLICE_EMPTY;
+    const bool found = patroni_json_next(rules, &rule);
+
+    *escaped = patroni_json_escaped(rule);
+    return found;
+}

@@ -77,4 +77,15 @@ struct patroni_parameters {
 struct patroni_parameters patroni_config_parameters(const struct patroni_config *config,
                                                     enum patroni_role role, uint64_t version);
 
+/* What the key says about the access to PostgreSQL. A member's local file can override it. */
+struct patroni_access {
+    /* The list pg_hba, for patroni_next_rule. It is empty if it has no rule, or if a list for a
+     * role replaces it, as since Patroni 5. */
+    struct slice rules;
+    bool socket, replication_socket; /* use_unix_socket and use_unix_socket_repl */
+};
+struct patroni_access patroni_config_access(const struct patroni_config *config);
+/* Takes the next rule from `*rules`, with its escape sequences. Returns false if there is none. */
+bool patroni_next_rule(struct slice *rules, struct slice *escaped);
+
 #endif

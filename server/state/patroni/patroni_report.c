@@ -70,10 +70,20 @@ static enum tristate tag_excludes(struct slice tag, struct slice priority)
 
 static void read_tags(struct patroni_report *report)
 {
-    enum { NOFAILOVER, PRIORITY, NOSYNC, SYNC_PRIORITY, NOLOADBALANCE, NOSTREAM, UPSTREAM, TAGS };
-    static const char *const names[TAGS] = {"nofailover",    "failover_priority", "nosync",
-                                            "sync_priority", "noloadbalance",     "nostream",
-                                            "replicatefrom"};
+    enum {
+        NOFAILOVER,
+        PRIORITY,
+        NOSYNC,
+        SYNC_PRIORITY,
+        NOLOADBALANCE,
+        NOSTREAM,
+        UPSTREAM,
+        HBA,
+        TAGS
+    };
+    static const char *const names[TAGS] = {
+        "nofailover",    "failover_priority", "nosync",        "sync_priority",
+        "noloadbalance", "nostream",          "replicatefrom", "pg_hba"};
     struct slice tags[TAGS];
 
     if (!patroni_json_read(report->tags_json, names, tags, TAGS) &&
@@ -92,6 +102,7 @@ static void read_tags(struct patroni_report *report)
     report->nosync = tag_excludes(tags[NOSYNC], tags[SYNC_PRIORITY]);
     report->noloadbalance = patroni_json_is_true(tags[NOLOADBALANCE]);
     report->nostream = patroni_json_is(tags[NOSTREAM], PATRONI_JSON_YES);
+    report->rules_in_file = patroni_json_is(tags[HBA], "files");
     report->cascading = patroni_json_is_set(tags[UPSTREAM]);
     report->upstream = patroni_json_text(tags[UPSTREAM]);
 }

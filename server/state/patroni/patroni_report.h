@@ -54,6 +54,7 @@ struct patroni_report {
     struct slice tags_json; /* only to be shown */
     enum tristate nofailover, nosync;
     bool noloadbalance, nostream;
+    bool rules_in_file;    /* Its tag pg_hba says that it ignores the dynamic list. */
     bool cascading;        /* It has the tag replicatefrom, */
     struct slice upstream; /* which names this member. */
     int64_t priority;      /* failover_priority */

@@ -1,16 +1,15 @@
-/* A missing rule ends no session, so it would show only at the next restart or failover.
+/* Checks the pg_hba in a cluster's dynamic configuration. A missing rule ends no session, so it
+ * would show only at the next restart or failover.
  *
  * The names of Patroni's users are unknown here, and so are those of hosts and the use of TLS. A
  * connection therefore counts as locked out only if no reading of the rules admits it. */
-
-#include "server/state/patroni/patroni_hba.h"
 
 #include <stdio.h>
 #include <string.h>
 
 #include "server/base/cidr.h"
-#include "server/state/patroni/patroni_json.h"
-#include "server/state/patroni/patroni_report.h"
+#include "server/diagnostics/doctor/doctor_internal.h"
+#include "server/state/patroni/patroni_config.h"
 
 enum { RULE_BYTES_MAX = 512, RULES_MAX = 2048 };
 
@@ -90,9 +89,8 @@ static bool may_admit(struct slice rules, struct connection connection)
     enum tristate result = TRISTATE_UNCLEAR;
     struct slice rule;
 
-    for (int i = 0; result == TRISTATE_UNCLEAR && patroni_json_next(&rules, &rule); i++) {
-        result =
-            i == RULES_MAX ? TRISTATE_YES : rule_decides(patroni_json_escaped(rule), &connection);
+    for (int i = 0; result == TRISTATE_UNCLEAR && patroni_next_rule(&rules, &rule); i++) {
+        result = i == RULES_MAX ? TRISTATE_YES : rule_decides(rule, &connection);
     }
     return result == TRISTATE_YES;
 }
@@ -108,21 +106,18 @@ static struct cidr member_address(struct slice value)
 
 /* Patroni logs in as the superuser, and on a replica also for replication. Its files can choose the
  * socket or any local address, unless the dynamic configuration shows the choice. */
-static bool admits_patroni(struct slice postgresql, struct slice rules, bool replication)
+static bool admits_patroni(struct slice rules, bool socket, bool replication)
 {
-    const char *setting = replication ? "use_unix_socket_repl" : "use_unix_socket";
-
     return may_admit(rules, (struct connection){.replication = replication, .socket = true}) ||
-           (!patroni_json_is_true(patroni_json_get(postgresql, setting)) &&
-            may_admit(rules, (struct connection){.replication = replication}));
+           (!socket && may_admit(rules, (struct connection){.replication = replication}));
 }
 
 /* Returns the first member that cannot replicate, or NULL. If the rules fit no member's address,
  * the members may well connect from other ones, as through NAT. */
-static const struct patroni_hba_member *
-find_unreplicated(struct slice rules, const struct patroni_hba_member *members, size_t count)
+static const struct doctor_member *
+find_unreplicated(struct slice rules, const struct doctor_member *members, size_t count)
 {
-    const struct patroni_hba_member *first = NULL;
+    const struct doctor_member *first = NULL;
     bool addresses_count = !may_admit(rules, (struct connection){.replication = true});
 
     for (size_t i = 0; i < count; i++) {
@@ -138,39 +133,30 @@ find_unreplicated(struct slice rules, const struct patroni_hba_member *members, 
     return addresses_count && count > 1 ? first : NULL;
 }
 
-enum patroni_hba_flaw patroni_hba_check(const struct patroni_config *config,
-                                        const struct patroni_hba_member *members, size_t count,
-                                        struct slice *member)
+void doctor_check_pg_hba(struct doctor_findings *findings, struct doctor_subject cluster,
+                         const struct patroni_config *config, const struct doctor_member *members,
+                         size_t count)
 {
-    const struct slice postgresql = config->postgresql;
-    const struct slice rules = patroni_json_get(postgresql, "pg_hba");
-    struct slice rest = rules, first;
+    const struct patroni_access access = patroni_config_access(config);
 
-    if (!patroni_json_next(&rest, &first)) {
-        return PATRONI_HBA_NO_FLAW;
+    if (access.rules.size == 0) {
+        return;
     }
     for (size_t i = 0; i < count; i++) {
-        const struct slice tags = patroni_report_parse(members[i].value).tags_json;
-
-        if (patroni_json_is(patroni_json_get(tags, "pg_hba"), "files")) {
-            *member = members[i].name;
-            return PATRONI_HBA_IGNORED;
+        if (patroni_report_parse(members[i].value).rules_in_file) {
+            doctor_add(findings, DOCTOR_PATRONI_HBA_IGNORED, cluster, "%.*s",
+                       (int)members[i].name.size, members[i].name.data);
+            return;
         }
     }
-    /* Since Patroni 5, these replace the list on a member with that role. */
-    if (patroni_json_get(postgresql, "pg_hba_primary").size > 0 ||
-        patroni_json_get(postgresql, "pg_hba_replica").size > 0) {
-        return PATRONI_HBA_NO_FLAW;
-    }
-    if (!admits_patroni(postgresql, rules, false) ||
-        (count > 1 && !admits_patroni(postgresql, rules, true))) {
-        return PATRONI_HBA_NO_PATRONI;
-    }
-    const struct patroni_hba_member *unreplicated = find_unreplicated(rules, members, count);
+    const struct doctor_member *member = find_unreplicated(access.rules, members, count);
 
-    if (unreplicated == NULL) {
-        return PATRONI_HBA_NO_FLAW;
+    if (!admits_patroni(access.rules, access.socket, false) ||
+        (count > 1 && !admits_patroni(access.rules, access.replication_socket, true))) {
+        doctor_add(findings, DOCTOR_PATRONI_HBA_LOCKOUT, cluster, "%s",
+                   "Patroni's own connections");
+    } else if (member != NULL) {
+        doctor_add(findings, DOCTOR_PATRONI_HBA_LOCKOUT, cluster, "replication to %.*s",
+                   (int)member->name.size, member->name.data);
     }
-    *member = unreplicated->name;
-    return PATRONI_HBA_NO_REPLICATION;
 }

@@ -122,6 +122,7 @@ def credentials(swarm, dice, agent):
         chosen["encrypt_rotation"] = dice.one("install", "use")
     if "generated" in swarm.variants and agent.is_server:
         chosen["auto_encrypt.ca_key_file"] = str(agent.config_dir / "ca-key.pem")
+        chosen["check_ca_file"] = str(agent.config_dir / "database-ca.pem")
     return chosen
 
 

@@ -246,6 +246,10 @@ def create_an_alias(site):
     with site.procedure("Create an alias"):
         site.app.run(block("alias"))
         site.edit_description(r'(cluster "patroni" {)', r'\1\n  alias = "shop"')
+        for host in site.of("db"):
+            install_certificates(site.files(host), host.directory / "etc" / "patroni")
+            with host.patroni_logs("Reloading PostgreSQL configuration"):
+                host.run("systemctl reload patroni")
         site.app.run("install -m 0644 site/hosts/app-21/pgbouncer.ini /etc/pgbouncer/")
         site.pgbouncer("RELOAD")
     assert ALIAS in site.app.run("psql -h 127.0.0.1 -p 6432 -U ADMIN -c 'SHOW DATABASES' pgbouncer")
@@ -318,22 +322,27 @@ def add_cluster(site, scope, spare):
     return host
 
 
+def add_rules(site, text):
+    """Puts rules first in the dynamic pg_hba of the application's cluster."""
+    primary, rules = site.primary(), yaml.safe_load(text)
+    present = yaml.safe_load(primary.run("patronictl show-config"))["postgresql"]["pg_hba"]
+    change = {"postgresql": {"pg_hba": rules + present}}
+    primary.run("patronictl edit-config --force --apply -", stdin=json.dumps(change))
+    for host in site.of("db"):
+        query = "SELECT pg_read_file($$pg_hba.conf$$)"
+        wait_for("the rules", lambda: rules[-1] in host.sql(query), 60)
+
+
 def prepare_the_old_cluster(site):
     def pending():
         members = json.loads(blue.run("patronictl list -f json"))
         return all(member.get("Pending restart") for member in members)
 
-    def add_rules(config):
-        config["postgresql"]["pg_hba"][:0] = yaml.safe_load(block("pg_hba"))
-
     blue = site.primary()
     blue.run("patronictl edit-config --force --apply -", stdin=block("logical"))
     wait_for("the pending restart", pending, 120)
     blue.run("patronictl restart --force patroni")
-    for host in site.of("db"):
-        host.edit_patroni(add_rules)
-        with host.patroni_logs("Reloading PostgreSQL configuration"):
-            host.run("systemctl reload patroni")
+    add_rules(site, block("pg_hba"))
     site.wait_ok("green")
     assert site.primary() is blue
 
@@ -436,9 +445,12 @@ def remove_a_cluster(site, scope, members):
 def make_a_staging_copy_and_start_over(site):
     with site.procedure("Staging copy, start over, remove"):
         host = add_cluster(site, "staging", "app-22")
+        add_rules(site, block("copy-rule", ADDRESS=host.address))
         host.run(TOOLS + block("copy") + "systemctl start patroni")
         assert site.primary("staging") is host
         site.wait_ok("staging")
+        assert site.primary().address not in host.run("patronictl show-config")
+        site.create_roles(host, "staging")
         assert host.shop("DELETE FROM t RETURNING n")
 
         start_over(site, host, "staging")

@@ -79,6 +79,7 @@ class Clusters:
         guide = blocks("how-to/maintenance.md")
         script = "".join(re.findall(r"(?m)^(?:export |old=).*\n", guide["subscribe"]))
         script += "".join(guide[name] for name in names)
+        script = re.sub("export PGSSLMODE.*\n", "", script)  # These clusters have no TLS.
         script = script.replace("master.patroni.service.consul", OLD)
         script = script.replace("master.green.service.consul", NEW)
         script = script.replace("PGDATABASE=shop\n", "PGDATABASE=%s\n" % database)

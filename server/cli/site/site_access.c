@@ -102,7 +102,7 @@ static void admit_hosts(struct site *site, const struct site_member *member, jso
     {
         const char *address = json_get_text(host, "address");
         const bool is_member = site_list_has(member->cluster, "hosts", name);
-        const bool is_client = site_list_has(host, "uses", member->scope);
+        const bool is_client = site_used_for(site, host, member->cluster) != NULL;
         const int bits = strchr(address, ':') != NULL ? 128 : 32;
 
         if (address[0] != '\0' && (is_member || is_client)) {

@@ -30,9 +30,17 @@ static json_t *safe_member_suffix(struct site *site, const char *scope)
     return json_string_nocheck(site_format(site, "_%s", datacenter));
 }
 
+static json_t *safe_roles(struct site *site, const char *scope)
+{
+    (void)site;
+    (void)scope;
+    return json_true();
+}
+
 static const struct choice {
     const char *key;
     bool any_cluster; /* It also applies without configure_patroni. */
+    bool of_alias;    /* PgBouncer depends on it, so the next cluster of an alias must keep it. */
     /* The values of a choice among words. The first applies without the attribute, the last is the
      * safe one, and any other is a stage on the way there. */
     const char *words[WORDS_MAX + 1];
@@ -43,12 +51,14 @@ static const struct choice {
     const char *anchor; /* the section of GUIDE with the step */
 } choices[] = {
     {.key = "pool_mode",
+     .of_alias = true,
      .any_cluster = true,
      .words = {"transaction", "session"},
      .risk = "PgBouncer's clients share session state, such as search_path and advisory locks",
      .anchor = "session-pooling"},
     {.key = "generate_roles",
-     .safe = site_safe_roles,
+     .safe = safe_roles,
+     .of_alias = true,
      .risk = "An application without a role of its own has the superuser's password",
      .anchor = "roles-for-applications"},
     {.key = "pg_hba",
@@ -60,6 +70,7 @@ static const struct choice {
      .risk = "Each member admits every host of its own subnets",
      .anchor = "admit-only-named-hosts"},
     {.key = "tls",
+     .of_alias = true,
      .words = {"off", "offered", "required"},
      .risk = "Rows and passwords can travel unencrypted",
      .anchor = "require-tls"},
@@ -118,6 +129,22 @@ static json_t *safe_value(struct site *site, const struct choice *choice, const 
     return site_keep(site, json_string(choice->words[last]));
 }
 
+/* Returns the value for a new cluster, or NULL if it gets none. */
+static json_t *first_value(struct site *site, const struct choice *choice, const char *scope)
+{
+    json_t *safe = safe_value(site, choice, scope), *other;
+    const char *name;
+
+    json_object_foreach(site->clusters, name, other)
+    {
+        if (safe != NULL && choice->of_alias && !site_is_new(site, name) &&
+            site_share_applications(json_object_get(site->clusters, scope), other)) {
+            return json_object_get(other, choice->key);
+        }
+    }
+    return safe;
+}
+
 void site_choices_complete(struct site *site)
 {
     const char *scope;
@@ -129,7 +156,7 @@ void site_choices_complete(struct site *site)
             if (json_object_get(cluster, choices[i].key) == NULL) {
                 /* This adds nothing for NULL. */
                 (void)json_object_set(cluster, choices[i].key,
-                                      safe_value(site, &choices[i], scope));
+                                      first_value(site, &choices[i], scope));
             }
         }
     }

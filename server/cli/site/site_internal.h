@@ -258,6 +258,9 @@ bool site_add_patroni_config(struct site *site, const char *scope, const char *n
 void site_add_pgbouncer(struct site *site, const char *name);
 /* Returns true if two clusters are the same, or have the same alias. */
 bool site_share_applications(const json_t *cluster, const json_t *other);
+/* Returns the cluster in the host's `uses` that is `cluster` or has its alias, or NULL. The host's
+ * PgBouncer connects to `cluster` as soon as the alias leads there. */
+const json_t *site_used_for(const struct site *site, const json_t *host, const json_t *cluster);
 /* Gives each new cluster a max_connections that suffices for its application hosts. Fails for a
  * value that PostgreSQL would not get. It needs the local settings. */
 bool site_connections_complete(struct site *site);
@@ -276,8 +279,6 @@ bool site_take_pgbouncer(struct site *site, const char *name, json_t *content);
 
 /* --- site_roles.c --- */
 
-/* Returns the generate_roles of a new cluster as a new reference, or NULL if it gets none. */
-json_t *site_safe_roles(struct site *site, const char *scope);
 /* Issues the passwords of the applications' roles, and adds their files to site->files. Fails for a
  * password that is lost or unusable. */
 bool site_add_roles(struct site *site);

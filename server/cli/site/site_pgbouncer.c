@@ -152,6 +152,18 @@ bool site_share_applications(const json_t *cluster, const json_t *other)
            json_equal(json_object_get(cluster, "alias"), json_object_get(other, "alias"));
 }
 
+const json_t *site_used_for(const struct site *site, const json_t *host, const json_t *cluster)
+{
+    const char *scope;
+
+    for (size_t i = 0; (scope = site_item(host, "uses", i)) != NULL; i++) {
+        if (site_share_applications(cluster, json_object_get(site->clusters, scope))) {
+            return json_object_get(site->clusters, scope);
+        }
+    }
+    return NULL;
+}
+
 /* Returns a number that is written with or without quotes, or `otherwise` for anything else. */
 static uint64_t number_or(const json_t *value, uint64_t otherwise)
 {
@@ -164,25 +176,19 @@ static uint64_t number_or(const json_t *value, uint64_t otherwise)
 }
 
 /* Returns the connections that all PgBouncers can open to a cluster, with one role for each
- * database. The hosts of an alias count for each of its clusters, to which they may move. */
+ * database. */
 static uint64_t pooled_connections(const struct site *site, const json_t *cluster)
 {
     const uint64_t size =
         number_or(json_object_get(site->pgbouncer, "default_pool_size"), POOL_SIZE) +
         number_or(json_object_get(site->pgbouncer, "reserve_pool_size"), 0);
-    const char *name, *scope;
+    const char *name;
     uint64_t pools = 0;
     json_t *host;
 
     json_object_foreach(site->hosts, name, host)
     {
-        for (size_t i = 0; (scope = site_item(host, "uses", i)) != NULL; i++) {
-            const json_t *used = json_object_get(site->clusters, scope);
-
-            if (site_share_applications(cluster, used)) {
-                pools += json_array_size(json_object_get(used, "databases"));
-            }
-        }
+        pools += json_array_size(json_object_get(site_used_for(site, host, cluster), "databases"));
     }
     return pools * size;
 }

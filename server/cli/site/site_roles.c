@@ -16,28 +16,6 @@
 
 enum { SCRAM_ITERATIONS = 4096 }; /* PostgreSQL's default */
 
-static bool generates_roles(const json_t *cluster)
-{
-    return json_is_true(json_object_get(cluster, "generate_roles"));
-}
-
-/* Applications move between the clusters of an alias, so these must have the same roles. */
-json_t *site_safe_roles(struct site *site, const char *scope)
-{
-    const json_t *cluster = json_object_get(site->clusters, scope);
-    const char *name;
-    json_t *other;
-
-    json_object_foreach(site->clusters, name, other)
-    {
-        if (other != cluster && site_share_applications(cluster, other) &&
-            !site_is_new(site, name) && !generates_roles(other)) {
-            return NULL;
-        }
-    }
-    return json_true();
-}
-
 static const char *database_of(const char *item)
 {
     const char *equals = strchr(item, '=');
@@ -53,7 +31,7 @@ static const char *role_of(struct site *site, const json_t *cluster, const char 
     static const char *const roles[] = {"postgres", "replicator", "public", "none", NULL};
     const char *role = site_database_name(site, item);
 
-    if (!generates_roles(cluster) ||
+    if (!json_is_true(json_object_get(cluster, "generate_roles")) ||
         slice_is_one_of(slice_from_text(database_of(item)), databases) ||
         slice_is_one_of(slice_from_text(role), roles) || strncmp(role, "pg_", 3) == 0) {
         return NULL;

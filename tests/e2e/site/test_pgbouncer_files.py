@@ -88,16 +88,19 @@ def test_the_next_cluster_of_an_alias_suits_the_same_applications(shop):
     add_green(shop)
     assert max_connections(shop, "g", "green") == max_connections(shop, "db", "shop")
     assert users.split('"')[3] in shop.read("roles/green/create.sql")
+    assert "10.0.1.1/32" in shop.read("hosts/g/config-green.yml")
     shop.edit('uses = ["shop"]', 'uses = ["green"]')
     shop.run("generate")
     assert shop.read("hosts/app/pgbouncer-users.txt") == users
 
 
 @pytest.mark.default
-def test_an_existing_cluster_and_its_successor_keep_the_operators_users(shop):
+def test_an_existing_cluster_and_its_successor_keep_what_pgbouncer_depends_on(shop):
     shop.edit("generate_roles = true", "")
     assert "shop lacks generate_roles = true" in shop.run("generate")
+    shop.edit('tls = "required"', 'tls = "offered"')
     add_green(shop)
+    assert "hostssl" not in shop.read("hosts/g/config-green.yml")
     assert not [*shop.path.glob("roles/*/*"), *shop.path.glob("hosts/*/pgbouncer-users.txt")]
 
 

@@ -276,6 +276,7 @@ class PatroniCluster:
                 "resolv_conf": self.app.write("resolv.conf", resolver),
                 "dns_max_ttl": 2,
                 "dns_nxdomain_ttl": 1,
+                "server_fast_close": 1,
                 "server_login_retry": 1,
                 "server_connect_timeout": 3,
                 "query_timeout": 10,

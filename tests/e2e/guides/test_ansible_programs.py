@@ -121,7 +121,7 @@ def create_site(tmp_path_factory):
     with ManagedSite() as site:
         plain, resolved = site.app, site.named["app-22"]
         site.describe()
-        site.command("add -app app-22")
+        site.command("add -app app-22=" + resolved.address)
         resolved.boot()
         site.running.append(resolved)
         for host in (plain, resolved):

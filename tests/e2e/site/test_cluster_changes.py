@@ -9,7 +9,7 @@ import socket
 import psycopg2
 import pytest
 
-from harness import blocks, database, run_program, setting_up
+from harness import BINARY, blocks, database, run_program, setting_up
 from harness.patroni import require
 from harness.topics.doctor import findings, finds
 from harness.topics.encrypted_site import EncryptedSite
@@ -129,7 +129,9 @@ def test_a_replica_returns_after_300_mb_of_wal(new):
     with setting_up():
         replica.stop()
         # Later versions of Patroni keep the slot for a while, and permanent ones keep any WAL.
-        new.patronictl(primary, "edit-config", "--force", "-s=slots=null", "-s=member_slots_ttl=0")
+        new.patronictl(
+            primary, "edit-config", "--force", "--set=slots=", "--set=member_slots_ttl=0"
+        )
         require("no slot", lambda: not primary.sql("SELECT 1 FROM pg_replication_slots"))
         for _ in range(19):
             primary.sql("SELECT pg_logical_emit_message(false, 'load', ''), pg_switch_wal()")
@@ -154,6 +156,10 @@ def test_an_existing_cluster_takes_each_step_and_loses_no_commit():
 
     def rename(member):
         member.stop()
+        words = GUIDE["former-instance"].replace("SCOPE/MEMBER", "patroni/" + member.name).split()
+        token = "-token-file=%s/operator.token" % directory.path
+        with member.host.inside():
+            run_program([BINARY, *words[1:], token], check=True)
         running.install_member(member)
         member.start()
         running.wait_healthy()

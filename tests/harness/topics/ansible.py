@@ -23,7 +23,7 @@ from harness.topics.images import build_image
 
 CREATE = (
     "proconsul site create -server db-11={0}11,db-12={0}12,db-13={0}13 "
-    "-database db-11,db-12,db-13 -scope patroni -service db-replica -app app-21"
+    "-database db-11,db-12,db-13 -scope patroni -service db-replica -app app-21={0}21"
 ).format(SUBNET)
 # These options save time in the runs that do not concern the packages or other programs.
 AGENT_ONLY = " -e 'proconsul_dns=false proconsul_pgbouncer=false proconsul_patroni_dir='"

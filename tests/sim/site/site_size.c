@@ -370,29 +370,62 @@ static void request_leave(struct node *server)
     }
 }
 
-/* Asks for the removal of the working server `context` in one of the ways that exist. */
+/* Asks for the removal of the working server `context` with leave or remove-peer. */
 static void request_removal(void *context)
 {
     struct node *server = context;
     const struct host *via = pick_among(members & ~down)->host;
     char target[TEXT_BYTES];
 
-    if (one_in(3)) {
+    if (one_in(2)) {
         request_leave(server);
-    } else if (one_in(2)) {
+    } else {
         put_removal(server, target, sizeof(target));
         trace("remove-peer of %s has the status %d", server->host->name,
               http_call(via, "DELETE", target, SLICE_EMPTY, LONG_OUTAGE, NULL));
-    } else {
-        /* Only a server that does not respond is removed in this way. */
-        (void)snprintf(target, sizeof(target), "/v1/agent/force-leave/%s?prune",
-                       server->host->name);
-        node_kill(server, false);
-        (void)http_call(via, "PUT", target, SLICE_EMPTY, SECOND, NULL);
-        thread_sleep(pick(200 * MS, 3 * SECOND));
-        node_start(server);
     }
     requests_open--;
+}
+
+static void remove_working_servers(void)
+{
+    for (size_t count = pick(1, site.server_count / 2); count > 0; count--) {
+        break_server(pick_among(members & ~down));
+    }
+    thread_sleep(pick(0, one_in(2) ? 100 * MS : 8 * SECOND));
+    /* Each of several requests may be harmless by itself. */
+    for (unsigned asked = 0; asked == 0 || (asked != (members & ~down) && one_in(2));) {
+        struct node *server = pick_among(members & ~down & ~asked);
+
+        asked |= node_bit(server);
+        requests_open++;
+        (void)thread_start(request_removal, server);
+    }
+    while (requests_open > 0) {
+        thread_sleep(100 * MS);
+    }
+}
+
+/* force-leave removes only a server that gossip has found failed. Others fail just before the
+ * request, so that the site needs that server again when it returns. */
+static void force_out_a_rebooting_server(void)
+{
+    struct node *server = pick_among(members);
+    char target[TEXT_BYTES];
+
+    node_kill(server, false);
+    thread_sleep(CONTACT_TIME_MAX);
+    require("PUT", "/v1/kv/size", SLICE_EMPTY, NULL);
+    const struct node *leader = running_leader();
+
+    leader = leader != NULL ? leader : pick_among(members & ~node_bit(server));
+    while (count_of(down) < site.server_count / 2) {
+        break_server(pick_among(members & ~down & ~node_bit(server) & ~node_bit(leader)));
+    }
+    (void)snprintf(target, sizeof(target), "/v1/agent/force-leave/%s", server->host->name);
+    (void)http_call(leader->host, "PUT", target, SLICE_EMPTY, SECOND, NULL);
+    thread_sleep(pick(SECOND, 5 * SECOND));
+    node_start(server);
 }
 
 /* Restarts the servers that are down or have lost their votes, and waits until all vote. */
@@ -428,22 +461,10 @@ void fault_removal(void)
     }
     repair_all();
     for (unsigned round = 0; round < REMOVAL_ROUNDS; round++) {
-        const size_t count = pick(1, site.server_count / 2);
-
-        while (count_of(down) < count) {
-            break_server(pick_among(members & ~down));
-        }
-        thread_sleep(pick(0, one_in(2) ? 100 * MS : 8 * SECOND));
-        /* Each of several requests may be harmless by itself. */
-        for (unsigned asked = 0; asked == 0 || (asked != (members & ~down) && one_in(2));) {
-            struct node *server = pick_among(members & ~down & ~asked);
-
-            asked |= node_bit(server);
-            requests_open++;
-            (void)thread_start(request_removal, server);
-        }
-        while (requests_open > 0) {
-            thread_sleep(100 * MS);
+        if (round % 2 == 0) {
+            remove_working_servers();
+        } else {
+            force_out_a_rebooting_server();
         }
         require_of_the_rest("PUT", "/v1/kv/size");
         /* The check must not obstruct the repair. */

@@ -8,6 +8,7 @@ import time
 import pytest
 
 from harness import PATIENT, Site, setting_up, wait_for
+from harness.topics.federation import Federation
 from harness.topics.pauses import paused
 from harness.topics.raft import leader_besides
 from harness.waiting import TRANSIENT_ERRORS
@@ -58,6 +59,24 @@ def test_a_failed_write_does_not_undo_a_later_one(ending):
         drain(server)
         assert agent.request("GET", "/v1/kv/lock?raw")[2] == b"later", "the later write is undone"
         assert "Session" not in agent.get_json("/v1/kv/lock")[0]
+
+
+def test_a_failed_write_does_not_undo_a_later_one_in_another_datacenter():
+    with Federation({"dc1": 1, "dc2": 3}, {"gossip_wan": {}}, links=False) as sites:
+        with setting_up():
+            agent, router = sites["dc1"].start_agent(), sites["dc1"].servers[0]
+            wait_for("the other datacenter", lambda: agent.put("key", "first", "?dc=dc2"))
+            name = re.findall(r"agent.router: using server: name=(\S+)\.dc2", router.log())[-1]
+            server = next(server for server in sites["dc2"].servers if server.name == name)
+            leader_besides(sites["dc2"], server)
+
+        with paused(server):
+            with pytest.raises(TRANSIENT_ERRORS):
+                agent.put("key", "failed", "?dc=dc2", timeout=0.5)
+            wait_for("another server", lambda: agent.get_json("/v1/kv/key?dc=dc2"))
+            wait_for("the later write", lambda: agent.put("key", "later", "?dc=dc2"))
+        wait_for("the end of the first write", lambda: "the write was cancelled" in server.log())
+        assert agent.request("GET", "/v1/kv/key?raw&dc=dc2")[2] == b"later"
 
 
 def test_an_abandoned_restore_does_not_undo_a_later_write():

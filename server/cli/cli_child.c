@@ -174,6 +174,14 @@ void cli_child_kill(pid_t *pid, int *status)
 
 /* --- all processes of a job --- */
 
+static pid_t job_spared; /* The argument of cli_job_inherit, or 0. */
+
+void cli_job_inherit(pid_t spared)
+{
+    job_spared = spared;
+    (void)prctl(PR_SET_CHILD_SUBREAPER, 1); /* It cannot fail with these arguments. */
+}
+
 void cli_job_adopt(void)
 {
     sigset_t all;
@@ -238,8 +246,8 @@ size_t cli_job_signal(pid_t first, int number)
     for (const struct dirent *entry; (entry = readdir(processes)) != NULL;) {
         const pid_t pid = (pid_t)strtol(entry->d_name, NULL, 10);
 
-        if (pid > 0 && pid != first && pid != getpid() && getsid(pid) == getsid(0) &&
-            job_contains(pid)) {
+        if (pid > 0 && pid != first && pid != getpid() && pid != job_spared &&
+            getsid(pid) == getsid(0) && job_contains(pid)) {
             (void)kill(pid, number); /* A process of another user still counts. */
             count++;
         }

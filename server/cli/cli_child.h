@@ -43,6 +43,9 @@ void cli_child_kill(pid_t *pid, int *status);
  * it starts next. It blocks all signals, and receives SIGTERM instead of SIGKILL if its parent
  * dies. */
 void cli_job_adopt(void);
+/* Makes the job pass to this process if the child that has adopted it is killed. The other child
+ * `spared` does not count as a part of it then. */
+void cli_job_inherit(pid_t spared);
 /* Sends signal `number` to the child `first`, unless that is 0, and then to the rest of the job.
  * Returns the number of those other processes, which is 0 if /proc cannot be read. */
 size_t cli_job_signal(pid_t first, int number);

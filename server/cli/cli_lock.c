@@ -797,6 +797,7 @@ static int lock_run(struct lock *lock)
     lock_say(lock, "Starting handler");
     /* The keeper inherits the mask, so that it loses no early signal. The call cannot fail. */
     (void)sigprocmask(SIG_BLOCK, &signals, NULL);
+    cli_job_inherit(lock->renewer);
     lock->keeper = cli_child_fork(lock_keep, lock);
     if (lock->keeper < 0) {
         return cli_fail("Error starting handler: %s", strerror(errno));
@@ -806,6 +807,7 @@ static int lock_run(struct lock *lock)
 
     cli_child_kill(&lock->watcher, NULL);
     if (!WIFEXITED(status)) {
+        lock_terminate(lock, 0, &status); /* The rest of the job must not outlive the lock. */
         return cli_fail("Error running handler: the process that supervises it was killed");
     }
     /* Consul exits with 0 if it can still release the lock. That would report a job that was cut

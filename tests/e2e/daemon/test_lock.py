@@ -68,6 +68,11 @@ def kill_the_command(_, process):
     os.kill(process.pid, signal.SIGKILL)
 
 
+def kill_the_jobs_parent(_, process):
+    (keeper,) = [one for one in psutil.Process(process.pid).children() if one.children()]
+    keeper.kill()
+
+
 def processes_in(directory):
     found = psutil.process_iter(["cwd", "cmdline"])
     return [one.info["cmdline"] for one in found if one.info["cwd"] == str(directory)]
@@ -80,6 +85,7 @@ def processes_in(directory):
         (kill_the_server, "timeout 600 sh -c '%s'; touch next"),  # It has its own process group.
         (terminate_the_command, "(%s) &"),
         (kill_the_command, "(%s) | cat"),
+        (kill_the_jobs_parent, "(%s) | cat"),
     ],
 )
 def test_all_processes_of_the_job_are_stopped(tmp_path, event, around):

@@ -662,6 +662,11 @@ static void restore_on_current(void *context, enum consensus_error error,
     struct snapshot_request *snapshot = context;
 
     (void)freshness;
+    if (error != CONSENSUS_OK && snapshot->needs_backup) {
+        /* The backup has not failed, so the client needs another attempt and not -force. */
+        snapshot_reply_error(snapshot, consensus_strerror(error));
+        return;
+    }
     if (error != CONSENSUS_OK) {
         restore_on_backed_up(snapshot, false, consensus_strerror(error));
         return;

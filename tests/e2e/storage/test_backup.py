@@ -71,6 +71,17 @@ def test_a_restore_first_saves_what_it_discards(tmp_path):
         assert server.request("PUT", "/v1/snapshot", old)[::2] == (200, b"")
 
 
+def test_a_restore_without_a_leader_does_not_advise_force(tmp_path):
+    with scheduled(tmp_path, size=2) as site:
+        server, other = site.servers
+        server.cli("snapshot", "save", "old.snap", check=True)
+        other.kill()
+        wait_for("the loss of the leader", lambda: not server.leader())
+        refused = server.cli("snapshot", "restore", "old.snap")
+        assert refused.returncode == 1 and "No cluster leader" in refused.stderr
+        assert "-force" not in refused.stderr
+
+
 def test_a_trial_restore_contacts_no_node_of_the_snapshot():
     """The original site would report the trial server as a second cluster. A node that is
     registered after the restore shows when the server looks for the nodes that gossip lacks."""

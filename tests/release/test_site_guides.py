@@ -9,6 +9,7 @@ import pytest
 from harness import wait_for
 from harness.topics.guides import TUTORIAL, GuideSite, guide
 
+from harness.topics.site_files import printed_commands
 
 @pytest.fixture(name="site", scope="module")
 def deploy_site():
@@ -106,7 +107,8 @@ def test_a_pause_hides_a_switchover_from_clients_with_transaction_pooling(site):
 def test_add_and_remove_hosts(site):
     database, application = site.named["db-14"], site.named["app-22"]
     with site.undisturbed() as primary:
-        site.app.run(guide("deploy", "add"))
+        for command in printed_commands(site.app.run(guide("deploy", "add"))):
+            primary.run(command)
         site.install(database)
         site.install(application)
         site.wait_primary(primary)

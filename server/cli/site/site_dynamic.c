@@ -5,7 +5,7 @@
 #include <stdlib.h>
 
 #include "server/cli/site/site_internal.h"
-#include "server/state/patroni/patroni.h"
+#include "server/state/patroni/patroni_config.h"
 
 /* The program for a change of pg_hba. It puts each new rule behind the one that precedes it in the
  * generated list, and so keeps the operator's own rules and their places. */
@@ -42,7 +42,17 @@ static const char *record_name(struct site *site, const char *scope)
 void site_add_dynamic(struct site *site, const struct site_member *member)
 {
     char *text = json_dumps(site_lookup(member->settings, "bootstrap.dcs"), JSON_INDENT(2));
+    const struct patroni_config config = patroni_config_parse(slice_from_text(text));
+    const char *unclear = patroni_config_unclear(&config, 0);
 
+    if (unclear != NULL) {
+        site_note(
+            site,
+            site_format(
+                site,
+                "Patroni may reject or misread %s in the local settings of %s. Check its value.",
+                unclear, member->scope));
+    }
     site_set(site->files, record_name(site, member->scope), site_format(site, "%s\n", text));
     free(text);
 }

@@ -110,6 +110,7 @@ def test_every_setting_arrives_and_removes_no_other(shop, seed):
         (LOCAL, 'postgres { parameters { work_mem = "7MB" } }', "postgres is unknown"),
         (LOCAL, "postgresql { parameters { port = 5433 } }", "parameters.port has no effect"),
         (HOST, 'postgresql { parameters { WAL_level = "logical" } }', "WAL_level has no effect"),
+        (LOCAL, 'ttl = "40s"', "may reject or misread ttl"),
         (HOST, "bootstrap { dcs { ttl = 60 } }", "bootstrap.dcs counts only"),
         (LOCAL, "postgresql { use_unix_socket_repl = false }", "other local users"),
         (LOCAL, 'postgresql "parameters" { unix_socket_directories = "/tmp" }', "other local"),
@@ -165,7 +166,7 @@ def test_a_rule_with_a_secret_stays_in_the_files(shop):
 
 
 def test_an_existing_cluster_keeps_its_behavior_and_is_told(shop):
-    assert "lacks" not in generate(shop)
+    assert not re.search("lacks|misread", generate(shop))
     forget_choices(shop)
     shop.write(LOCAL, RULE % REJECT)
     shop.write(HOST, RULE % ADMIT)

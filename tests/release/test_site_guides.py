@@ -8,8 +8,8 @@ import pytest
 
 from harness import wait_for
 from harness.topics.guides import TUTORIAL, GuideSite, guide
-
 from harness.topics.site_files import printed_commands
+
 
 @pytest.fixture(name="site", scope="module")
 def deploy_site():

@@ -85,6 +85,11 @@ def test_patroni_stops_before_the_agent_at_shutdown(machine, patroni):
     )
 
 
+def test_every_unit_of_patroni_restarts_after_a_crash(machine):
+    for unit in "patroni", "patroni@billing":
+        assert machine.shell("systemctl show --value -p Restart " + unit).stdout == "on-failure\n"
+
+
 @pytest.mark.parametrize("setting", ["", "KillMode=control-group"], ids=["installed", "default"])
 def test_a_restart_does_not_fail_a_running_script_check(machine, setting):
     """The server takes a while to leave, and would meanwhile report the script's death."""

@@ -97,7 +97,8 @@ def test_a_second_run_changes_nothing(site):
 
 def test_add_a_second_cluster(site):
     new = site.named["db-14"]
-    with site.writing():
+    # With TLS, a reload of PgBouncer before 1.24 ends its clients' sessions.
+    with site.writing(disconnects=1):
         before = site.starts()
         new.boot()
         site.command("add -database db-14=%s -scope billing -dbname billing=postgres" % new.address)

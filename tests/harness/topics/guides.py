@@ -415,9 +415,10 @@ class GuideSite:
         assert not self.wrong_responses, "the primary lost its name: %r" % self.wrong_responses[:20]
 
     @contextlib.contextmanager
-    def writing(self, pooled: bool = True) -> Iterator[GuideHost]:
+    def writing(self, pooled: bool = True, disconnects: int = 0) -> Iterator[GuideHost]:
         """Like undisturbed(), and also fails if any insert of an application fails or is lost. The
-        application connects through PgBouncer if `pooled` is set."""
+        application connects through PgBouncer if `pooled` is set, and may be disconnected
+        `disconnects` times."""
 
         def connect() -> Any:
             if pooled:
@@ -432,7 +433,7 @@ class GuideSite:
             with Inserter(members, connect, pause=lambda: 0.2) as writer:
                 yield primary
                 writer.wait_progress()
-            assert writer.errors == 0
+            assert writer.errors <= disconnects
             assert int(primary.sql("SELECT count(*) FROM t")) == len(writer.commits)
 
     # --- steps that several guides share ---

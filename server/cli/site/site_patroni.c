@@ -85,11 +85,15 @@ static json_t *bootstrap_section(struct site *site, const struct site_member *me
 {
     json_t *dcs = site_basic_dynamic(site, member->cluster);
     const json_int_t wal_mb = site_number(member->cluster, "retained_wal_mb", 0);
+    json_t *parameters = site_section(site, dcs, "postgresql.parameters");
 
+    /* PgBouncer abandons its connections after a short outage. With the kernel's defaults, their
+     * sessions would keep their locks and their places for two hours. */
+    put(parameters, "tcp_keepalives_idle", json_integer(30));
+    put(parameters, "tcp_keepalives_interval", json_integer(10));
+    put(parameters, "tcp_keepalives_count", json_integer(9));
     /* Before version 4, Patroni drops the slot of a member that is down for longer than the ttl. */
     if (wal_mb > 0) {
-        json_t *parameters = site_section(site, dcs, "postgresql.parameters");
-
         site_set(parameters, "wal_keep_size", site_format(site, "%lldMB", wal_mb));
         site_set(parameters, "max_slot_wal_keep_size", site_format(site, "%lldMB", wal_mb));
     }

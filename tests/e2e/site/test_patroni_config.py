@@ -51,6 +51,8 @@ def test_a_new_cluster_has_the_recommended_settings(shop):
     parameters = whole["bootstrap"]["dcs"]["postgresql"].pop("parameters")
     assert parameters.items() > recommended["postgresql"].pop("parameters").items()
     assert parameters["wal_keep_size"] == parameters["max_slot_wal_keep_size"] == "2048MB"
+    probes = parameters["tcp_keepalives_interval"] * parameters["tcp_keepalives_count"]
+    assert parameters["tcp_keepalives_idle"] + probes == 120
     for key in "pg_hba", "use_unix_socket", "use_unix_socket_repl":
         assert whole["bootstrap"]["dcs"]["postgresql"].pop(key)
     assert whole["bootstrap"]["dcs"] == recommended | {"synchronous_mode": True}

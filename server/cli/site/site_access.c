@@ -117,26 +117,74 @@ static void admit_hosts(struct site *site, const struct site_member *member, jso
     }
 }
 
+/* Admits one of Patroni's users through the socket. Patroni runs as postgres, so the method peer
+ * admits its superuser under that name, and under no other. */
+static bool admit_patroni(struct site *site, const struct site_member *member, json_t *list,
+                          bool replication)
+{
+    const char *user = user_field(site, member, replication ? "replication" : "superuser");
+
+    if (user != NULL && (replication || strcmp(user, "postgres") != 0)) {
+        site_list_add(list, "rules",
+                      site_format(site, "local %s %s scram-sha-256",
+                                  replication ? "replication" : "all", user));
+    }
+    return user != NULL;
+}
+
 static bool add_generated_rules(struct site *site, const struct site_member *member, json_t *list)
 {
-    const char *superuser = user_field(site, member, "superuser");
     const char *replicator = user_field(site, member, "replication");
 
-    if (superuser == NULL || replicator == NULL) {
+    if (replicator == NULL || !admit_patroni(site, member, list, false)) {
         return false;
     }
-    /* Patroni runs as postgres, so the method peer admits it only under that name. */
-    if (strcmp(superuser, "postgres") != 0) {
-        site_list_add(list, "rules", site_format(site, "local all %s scram-sha-256", superuser));
-    }
     site_list_add(list, "rules", "local all all peer");
-    site_list_add(list, "rules",
-                  site_format(site, "local replication %s scram-sha-256", replicator));
+    (void)admit_patroni(site, member, list, true);
     admit_hosts(site, member, list, replicator);
     return true;
 }
 
 /* --- the operator's rules --- */
+
+/* Returns the fields of a rule, or an empty list if it has quotes, a list with blanks, a reference
+ * to a file or several lines. Only PostgreSQL can judge such a rule. */
+static json_t *plain_fields(struct site *site, const char *rule)
+{
+    json_t *fields = site_keep(site, json_array());
+
+    if (strpbrk(rule, "\"\\@\r\n") != NULL || strstr(rule, ", ") != NULL ||
+        strstr(rule, ",\t") != NULL) {
+        return fields;
+    }
+    for (size_t size; rule += strspn(rule, " \t"), (size = strcspn(rule, " \t#")) > 0;
+         rule += size) {
+        (void)json_array_append_new(fields, json_stringn_nocheck(rule, size));
+    }
+    return fields;
+}
+
+static bool field_is(const json_t *fields, size_t index, const char *word)
+{
+    return strcmp(json_slice(json_array_get(fields, index)).data, word) == 0;
+}
+
+/* A rule such as Debian's `local replication all peer` would lock out Patroni, whose own rule
+ * therefore goes before it. */
+static void add_own_rule(struct site *site, const struct site_member *member, json_t *list,
+                         const char *rule)
+{
+    const json_t *fields = plain_fields(site, rule);
+
+    if (json_array_size(fields) == 4 && field_is(fields, 0, "local") &&
+        (field_is(fields, 3, "peer") || field_is(fields, 3, "ident"))) {
+        /* add_generated_rules reports an invalid user. */
+        (void)admit_patroni(site, member, list,
+                            strstr(json_slice(json_array_get(fields, 1)).data, "replication") !=
+                                NULL);
+    }
+    site_list_add(list, "rules", rule);
+}
 
 static bool add_own_rules(struct site *site, const struct site_member *member, json_t *list,
                           const char *path)
@@ -146,7 +194,7 @@ static bool add_own_rules(struct site *site, const struct site_member *member, j
 
     for (size_t i = 0; good && i < json_array_size(rules); i++) {
         if ((good = json_is_string(json_array_get(rules, i)))) {
-            site_list_add(list, "rules", json_string_value(json_array_get(rules, i)));
+            add_own_rule(site, member, list, json_string_value(json_array_get(rules, i)));
         }
     }
     return good ||

@@ -154,6 +154,19 @@ def test_all_members_admit_the_same_named_hosts(shop):
     assert "all members share pg_hba" in shop.refuse("generate")
 
 
+def test_a_peer_rule_does_not_lock_out_patroni(shop):
+    own = ["local all all peer", "local  replication\tall peer # from Debian"]
+    logins = {"superuser": {"username": "admin"}}
+    shop.write(LOCAL, json.dumps({"postgresql": {"pg_hba": own, "authentication": logins}}))
+    generate(shop)
+    assert [rule for rule in rules(shop) if rule.startswith("local")] == [
+        "local all admin scram-sha-256",
+        own[0],
+        "local replication replicator scram-sha-256",
+        own[1],
+    ]
+
+
 def test_a_rule_with_a_secret_stays_in_the_files(shop):
     rule = "host all all 10.0.5.0/24 ldap ldapbinddn=x ldapbindpasswd=hunter2"
     shop.write(LOCAL, RULE % rule)

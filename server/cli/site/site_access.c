@@ -169,6 +169,31 @@ static bool field_is(const json_t *fields, size_t index, const char *word)
     return strcmp(json_slice(json_array_get(fields, index)).data, word) == 0;
 }
 
+/* Returns what PostgreSQL would surely miss in a rule, or NULL. */
+static const char *rule_fault(const json_t *fields)
+{
+    static const char *const remote[] = {"host",       "hostssl",      "hostnossl",
+                                         "hostgssenc", "hostnogssenc", NULL};
+    const struct slice type = json_slice(json_array_get(fields, 0));
+    const bool local = field_is(fields, 0, "local");
+
+    if (type.size == 0 || slice_starts_with(type, SLICE_LITERAL("include"))) {
+        return NULL;
+    }
+    if (!local && !slice_is_one_of(type, remote)) {
+        return "must begin with a type such as local, host or hostssl";
+    }
+    if (json_array_size(fields) < (local ? 4U : 5U)) {
+        return local ? "needs a database, a user and a method"
+                     : "needs a database, a user, an address and a method";
+    }
+    if (!local && cidr_of_address(json_slice(json_array_get(fields, 3))).ip_size != 0 &&
+        cidr_of_address(json_slice(json_array_get(fields, 4))).ip_size == 0) {
+        return "needs the length of a prefix after its address, as in 10.0.5.7/32";
+    }
+    return NULL;
+}
+
 /* A rule such as Debian's `local replication all peer` would lock out Patroni, whose own rule
  * therefore goes before it. */
 static void add_own_rule(struct site *site, const struct site_member *member, json_t *list,
@@ -193,9 +218,18 @@ static bool add_own_rules(struct site *site, const struct site_member *member, j
     bool good = rules == NULL || json_is_array(rules);
 
     for (size_t i = 0; good && i < json_array_size(rules); i++) {
-        if ((good = json_is_string(json_array_get(rules, i)))) {
-            add_own_rule(site, member, list, json_string_value(json_array_get(rules, i)));
+        const char *rule = json_slice(json_array_get(rules, i)).data;
+        const char *fault = rule_fault(plain_fields(site, rule));
+
+        /* The message does not quote the rule, which may have a password. */
+        if (fault != NULL) {
+            return site_error(site,
+                              "In the local settings of %s, rule %zu of %s %s. PostgreSQL would "
+                              "not start with it",
+                              member->scope, i + 1, path, fault);
         }
+        good = json_is_string(json_array_get(rules, i));
+        add_own_rule(site, member, list, rule);
     }
     return good ||
            site_error(site, "In the local settings of %s, %s must be a list of quoted rules",

@@ -154,6 +154,28 @@ def test_all_members_admit_the_same_named_hosts(shop):
     assert "all members share pg_hba" in shop.refuse("generate")
 
 
+@pytest.mark.parametrize(
+    "rule, message",
+    [
+        ("host all all 10.0.5.0/24 # reject", "an address and a method"),
+        ("local all peer", "a user and a method"),
+        ("host all all 10.0.5.7 reject", "length of a prefix"),
+        ("HOST all all all reject", "begin with a type"),
+        ("host all all 10.0.5.7 255.255.255.255 reject", None),
+        ("host a, b all db.example.com reject", None),
+        ("include_dir rules", None),
+        ("# a comment", None),
+    ],
+)
+def test_a_rule_with_which_postgresql_would_not_start_is_refused(shop, rule, message):
+    shop.write(LOCAL, RULE % ADMIT + RULE % rule)
+    if message:
+        assert re.search("rule 2 of .*" + message, shop.refuse("generate"))
+    else:
+        generate(shop)
+        assert rules(shop)[1] == rule
+
+
 def test_a_peer_rule_does_not_lock_out_patroni(shop):
     own = ["local all all peer", "local  replication\tall peer # from Debian"]
     logins = {"superuser": {"username": "admin"}}

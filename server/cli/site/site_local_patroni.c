@@ -45,6 +45,7 @@ static const struct {
     {"postgresql.parameters.cluster_name", "has no effect, because Patroni sets it to the scope"},
     {"postgresql.parameters.hot_standby", "has no effect, because Patroni always turns it on"},
     {"postgresql.parameters.synchronous_standby_names", "has no effect with synchronous_mode"},
+    {"bootstrap.pg_hba", "has no effect. Move its rules to postgresql.pg_hba"},
     {"postgresql.pg_hba_primary", "replaces the generated rules since Patroni 5"},
     {"postgresql.pg_hba_replica", "replaces the generated rules since Patroni 5"},
     {"postgresql.parameters.hba_file", "replaces all rules of pg_hba. Patroni needs the generated `local` ones in that file"},
@@ -238,9 +239,42 @@ static bool apply_file(struct site *site, json_t *settings, const char *file)
                       site_path(site, file), flaw);
 }
 
+/* A block with any other name can only describe a method that creates replicas. */
+static void note_unknown_blocks(struct site *site, const struct site_member *member)
+{
+    static const char *const blocks[] = {"authentication",
+                                         "basebackup",
+                                         "bin_name",
+                                         "callbacks",
+                                         "parameters",
+                                         "parameters_primary",
+                                         "parameters_replica",
+                                         "parameters_standby_leader",
+                                         "pg_rewind",
+                                         "recovery_conf",
+                                         NULL};
+    json_t *section = json_object_get(member->settings, "postgresql"), *value;
+    const char *key;
+
+    json_object_foreach(section, key, value)
+    {
+        if (json_is_object(value) && !slice_is_one_of(slice_from_text(key), blocks) &&
+            json_object_get(value, "command") == NULL &&
+            !site_list_has(section, "create_replica_methods", key)) {
+            site_note(site, site_format(site,
+                                        "In the local settings of %s, postgresql.%s is unknown to "
+                                        "Patroni, unless it is a method that creates replicas.",
+                                        member->scope, key));
+        }
+    }
+}
+
 bool site_apply_local_patroni(struct site *site, const struct site_member *member)
 {
-    return apply_file(site, member->settings, site_local_patroni(site, member->scope, NULL)) &&
-           apply_file(site, member->settings,
-                      site_local_patroni(site, member->scope, member->name));
+    const bool good =
+        apply_file(site, member->settings, site_local_patroni(site, member->scope, NULL)) &&
+        apply_file(site, member->settings, site_local_patroni(site, member->scope, member->name));
+
+    note_unknown_blocks(site, member);
+    return good;
 }

@@ -111,6 +111,8 @@ def test_every_setting_arrives_and_removes_no_other(shop, seed):
         (LOCAL, "postgresql { parameters { port = 5433 } }", "parameters.port has no effect"),
         (HOST, 'postgresql { parameters { WAL_level = "logical" } }', "WAL_level has no effect"),
         (LOCAL, 'ttl = "40s"', "may reject or misread ttl"),
+        (HOST, 'postgresql { paramters { work_mem = "7MB" } }', "postgresql.paramters is unknown"),
+        (LOCAL, 'bootstrap { pg_hba = ["%s"] }' % REJECT, "bootstrap.pg_hba has no effect"),
         (HOST, "bootstrap { dcs { ttl = 60 } }", "bootstrap.dcs counts only"),
         (LOCAL, "postgresql { use_unix_socket_repl = false }", "other local users"),
         (LOCAL, 'postgresql "parameters" { unix_socket_directories = "/tmp" }', "other local"),

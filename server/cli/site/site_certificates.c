@@ -109,6 +109,11 @@ bool site_add_database_ca(struct site *site)
     const bool good = (!first || ca_create(site, NULL)) && ca_load(site, &ca);
 
     pki_ca_deinit(&ca);
+    if (json_object_get(site->checksums, "site.hcl") != NULL &&
+        json_object_get(site->checksums, SITE_DATABASE_CA) == NULL) {
+        site_note(site, "Every host's site.hcl now has check_ca_file, with which an agent before "
+                        "1.4 does not start. Upgrade each host before you install its files.");
+    }
     site_set(site->files, SITE_DATABASE_CA,
              site_format(site, "%s%s", ca_text(site, "certificate"), ca_text(site, "former")));
     if (ca_text(site, "former")[0] != '\0') {

@@ -118,7 +118,9 @@ def test_a_running_cluster_passes_the_stage_offered(shop):
     shop.edit('tls = "off"', 'tls = "required"')
     assert 'First set tls = "offered"' in shop.refuse("generate")
     shop.edit('tls = "required"', 'tls = "offered"')
-    assert "restart" not in shop.run("generate")
+    output = shop.run("generate")
+    assert "restart" not in output and "Upgrade each host before" in output
+    assert "Upgrade" not in shop.run("generate")
     assert "verify-full" not in shop.read("hosts/s1/config-shop.yml")
     assert "server_tls_sslmode = prefer" in shop.read("hosts/app/pgbouncer.ini")
     assert "http://127.0.0.1:8008/replica" in shop.read("hosts/s1/replica-ports.hcl")

@@ -387,7 +387,10 @@ uint64_t store_checksum(struct store_txn *txn)
         struct store_scan scan;
         struct slice key, value;
 
-        sum = store_checksum_word(sum, (uint64_t)table);
+        /* A table that a release adds leaves the checksum of an older state as it is. */
+        if (table <= STORE_CLAIM || store_table_count(txn, table) > 0) {
+            sum = store_checksum_word(sum, (uint64_t)table);
+        }
         store_scan_begin(&scan, txn, table, SLICE_EMPTY);
         while (store_scan_next(&scan, &key, &value)) {
             sum = store_checksum_slice(sum, key);

@@ -2,7 +2,9 @@
  * where Patroni reads it, or is named in a warning or an error. */
 
 #include <fnmatch.h>
+#include <limits.h>
 
+#include "kv/util/decimal.h"
 #include "kv/util/macros.h"
 #include "server/base/hcl.h"
 #include "server/base/text.h"
@@ -115,6 +117,48 @@ static const char *lower(struct site *site, const char *key)
     return json_string_value(site_keep_buffer(site, &text));
 }
 
+/* Gives the parameters that the generator itself sets or examines their usual spelling, so that no
+ * other one passes its checks. */
+static void respell_parameters(struct site *site, json_t *parameters)
+{
+    static const char *const known[] = {"ssl",
+                                        "ssl_cert_file",
+                                        "ssl_key_file",
+                                        "port",
+                                        "hba_file",
+                                        "listen_addresses",
+                                        "unix_socket_directories",
+                                        NULL};
+    const char *key;
+    json_t *value;
+    void *next;
+
+    json_object_foreach_safe(parameters, next, key, value)
+    {
+        const char *usual = lower(site, key);
+
+        if (strcmp(usual, key) != 0 && slice_is_one_of(slice_from_text(usual), known)) {
+            (void)json_object_set(parameters, usual, value);
+            (void)json_object_del(parameters, key);
+        }
+    }
+}
+
+/* Patroni falls back to its default if one of these limits is no number. */
+static void warn_of_limits(struct site *site, const char *file, json_t *parameters)
+{
+    const char *key;
+    json_t *value;
+
+    json_object_foreach(parameters, key, value)
+    {
+        if (fnmatch("max_*", key, 0) == 0 && !json_is_integer(value) && !json_is_null(value) &&
+            !decimal_parse(json_slice(value), INT_MAX, &(uint64_t){0})) {
+            warn(site, file, key, "is not a number, so Patroni ignores it");
+        }
+    }
+}
+
 /* Removes the settings that Patroni would ignore in its file, and returns them in the same nesting.
  * A host's file cannot have any, because all members share the dynamic configuration. */
 static json_t *take_dynamic(struct site *site, const char *file, json_t *settings, bool of_host)
@@ -192,8 +236,14 @@ static bool read_file(struct site *site, const char *scope, const char *host)
     if (settings == NULL) {
         return false;
     }
+    respell_parameters(site, site_lookup(settings, "postgresql.parameters"));
+    respell_parameters(site, site_lookup(settings, "bootstrap.dcs.postgresql.parameters"));
     json_t *dynamic = take_dynamic(site, file, settings, host != NULL);
 
+    warn_of_limits(site, file, site_lookup(dynamic, "postgresql.parameters"));
+    if (host == NULL && json_object_get(settings, "name") != NULL) {
+        warn(site, file, "name", "gives all members the same name. Move it to a host's file");
+    }
     if (host != NULL && site_lookup(settings, "bootstrap.dcs") != NULL) {
         warn(site, file, "bootstrap.dcs",
              "counts only if this host creates the cluster. Move it to the cluster's file");
@@ -269,6 +319,20 @@ static void note_unknown_blocks(struct site *site, const struct site_member *mem
     }
 }
 
+static void note_other_port(struct site *site, const struct site_member *member)
+{
+    const char *port = site_endpoint(site, member->settings, "postgresql.listen").port;
+
+    if (port[0] != '\0' &&
+        strcmp(port, site_endpoint(site, member->settings, "postgresql.connect_address").port) !=
+            0) {
+        site_note(site, site_format(site,
+                                    "With the local settings of %s, PostgreSQL listens on another "
+                                    "port than its clients use. Set the port in the description.",
+                                    member->scope));
+    }
+}
+
 bool site_apply_local_patroni(struct site *site, const struct site_member *member)
 {
     const bool good =
@@ -276,5 +340,6 @@ bool site_apply_local_patroni(struct site *site, const struct site_member *membe
         apply_file(site, member->settings, site_local_patroni(site, member->scope, member->name));
 
     note_unknown_blocks(site, member);
+    note_other_port(site, member);
     return good;
 }

@@ -93,6 +93,7 @@ def test_every_setting_arrives_and_removes_no_other(shop, seed):
                 value = [value if path[-1] == "pg_ident" else {"name": value}]
                 section.setdefault(path[-1], []).extend(value)
             else:
+                value = 200 + number if path[-1] == "max_connections" else value
                 section[path[-1]] = value
                 twice |= {".".join(path)} if path in seen else set()
                 seen.add(path)
@@ -110,6 +111,10 @@ def test_every_setting_arrives_and_removes_no_other(shop, seed):
         (LOCAL, 'postgres { parameters { work_mem = "7MB" } }', "postgres is unknown"),
         (LOCAL, "postgresql { parameters { port = 5433 } }", "parameters.port has no effect"),
         (HOST, 'postgresql { parameters { WAL_level = "logical" } }', "WAL_level has no effect"),
+        (LOCAL, "postgresql { parameters { Port = 5433 } }", "parameters.port has no effect"),
+        (LOCAL, 'postgresql { parameters { max_connections = "lots" } }', "is not a number"),
+        (LOCAL, 'name = "db"', "gives all members the same name"),
+        (HOST, 'postgresql { listen = "0.0.0.0:5999" }', "listens on another port"),
         (LOCAL, 'ttl = "40s"', "may reject or misread ttl"),
         (HOST, 'postgresql { paramters { work_mem = "7MB" } }', "postgresql.paramters is unknown"),
         (LOCAL, 'bootstrap { pg_hba = ["%s"] }' % REJECT, "bootstrap.pg_hba has no effect"),

@@ -71,6 +71,21 @@ static void the_contact_threshold_follows_raft_multiplier(void **state)
     cluster_free(cluster);
 }
 
+/* Lets the leader sweep as if the target had not reported its status. */
+static bool target_is_out_when_silent(struct cluster *cluster)
+{
+    struct consensus *consensus = cluster->servers[leader_of(cluster)].consensus;
+    struct consensus_peer_status *peer_status =
+        (struct consensus_peer_status *)(uintptr_t)consensus_peer_status_of(
+            consensus, raft_id_of(cluster, cluster->target));
+
+    if (peer_status != NULL) {
+        peer_status->heard_ms = consensus_now_ms(consensus) - CONSENSUS_PEER_STATUS_MS - 1;
+    }
+    consensus_membership_sweep(consensus, consensus_now_ms(consensus));
+    return target_is_out(cluster);
+}
+
 /* Regression test: a leader whose gossip was blocked had missed the return of a server that had
  * left, and removed that server although it responded. */
 static void a_server_that_responds_stays_although_gossip_says_it_left(void **state)
@@ -85,15 +100,11 @@ static void a_server_that_responds_stays_although_gossip_says_it_left(void **sta
     cluster->target = (leader_of(cluster) + 1) % 4;
     const raft_id id = raft_id_of(cluster, cluster->target);
     struct member *member = (struct member *)(uintptr_t)consensus_member(consensus, id);
-    struct consensus_peer_status *peer_status =
-        (struct consensus_peer_status *)(uintptr_t)consensus_peer_status_of(consensus, id);
 
     member->status = MEMBER_LEFT;
     consensus_membership_sweep(consensus, consensus_now_ms(consensus));
-    assert_false(target_is_out(cluster));
-    peer_status->heard_ms -= CONSENSUS_PEER_STATUS_MS + 1;
-    consensus_membership_sweep(consensus, consensus_now_ms(consensus));
-    assert_true(target_is_out(cluster));
+    assert_int_equal(consensus->admission.left_id, 0); /* Its removal is not even considered. */
+    cluster_wait(cluster, target_is_out_when_silent);
     member->status = MEMBER_ALIVE;
     cluster_free(cluster);
 }

@@ -353,15 +353,16 @@ bool patroni_json_read(struct slice object, const char *const *names, struct sli
             return false;
         }
         value.size -= object.size;
-        /* Without what follows it, a number may be incomplete. */
         closed = take_token(&object, '}');
-        if (!closed && !take(&object, ',')) {
-            return false;
-        }
+        const bool followed = closed || take(&object, ',');
         const size_t position = name_find(member, names, count);
 
-        if (position < count) {
+        /* Without what follows it, a number may be incomplete. A string has its closing quote. */
+        if (position < count && (followed || value.data[0] == '"')) {
             values[position] = value;
+        }
+        if (!followed) {
+            return false;
         }
     }
     skip_space(&object);

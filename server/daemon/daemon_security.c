@@ -83,7 +83,14 @@ static void certificates_take(struct daemon *daemon, const struct config *config
 {
     certificates_take_port(&daemon->https.context, certificates->https, "https");
     certificates_take_port(&daemon->trust.certified, certificates->rpc, "server");
-    certificates_take_port(&daemon->check_cas, certificates->check_cas, "checks");
+    struct tls_context *check_cas = certificates->check_cas;
+
+    /* Without the file, its CAs give way to none. If that fails, the next call warns. */
+    if (check_cas == NULL && daemon->check_cas != NULL) {
+        (void)tls_context_new(&(struct tls_options){.own_authorities = true}, &check_cas,
+                              &(struct errmsg){""});
+    }
+    certificates_take_port(&daemon->check_cas, check_cas, "checks");
     daemon->https.verify_incoming = config->tls_https.verify_incoming;
     daemon->https.handshake_ms = config->https_handshake_ms;
     daemon->trust.verify_incoming = config->tls_rpc.verify_incoming;

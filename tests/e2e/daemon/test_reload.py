@@ -271,6 +271,15 @@ ELSEWHERE = (
 )
 
 
+def test_a_reload_without_check_ca_file_ends_the_trust(server):
+    _, changes, observe = probe(server, "check_ca_file")
+    assert reload(server, changes)[0] == 200
+    wait_for("a passing check", lambda: observe() == "passing")
+    assert reload(server, {})[0] == 200
+    wait_for("a failing check", lambda: observe() == "critical")
+    server.call("PUT", "/v1/agent/service/deregister/tls")
+
+
 @pytest.mark.parametrize(
     "path, kind, use",
     [key for key in KEYS if not re.fullmatch(NOT_SECURITY, key[0]) and key[0] not in ELSEWHERE],

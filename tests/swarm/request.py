@@ -57,8 +57,8 @@ def delete(path, **query):
     return Request("DELETE", path, query=query)
 
 
-def post(path, body=b"", keep=""):
-    return Request("POST", path, body, keep=keep)
+def post(path, body=b"", keep="", **query):
+    return Request("POST", path, body, query, keep)
 
 
 @contextlib.asynccontextmanager

@@ -64,7 +64,7 @@ def register(agent, **service):
     wait_for("the instance", is_synced)
 
 
-class Member(MemberRecords):
+class GuardedMember(MemberRecords):
     """A member on the node of a real agent. Its cluster ends with the test."""
 
     def __init__(self, agent, scope, number, role):
@@ -80,9 +80,9 @@ class Member(MemberRecords):
 @pytest.fixture(name="primary")
 def start_primary(site, scope):
     """Gives the primary of a cluster. It is on the client agent, and its replica on the server."""
-    primary = Member(site.agents[0], scope, 1, "primary")
+    primary = GuardedMember(site.agents[0], scope, 1, "primary")
     primary.lead()
-    replica = Member(site.servers[0], scope, 2, "replica")
+    replica = GuardedMember(site.servers[0], scope, 2, "replica")
     yield primary
     for member in primary, replica:
         member.expire()

@@ -4,7 +4,6 @@ import os
 import pathlib
 import re
 import signal
-import subprocess
 import time
 
 import psutil
@@ -125,14 +124,13 @@ def test_a_job_reads_the_terminal_and_is_stopped_by_ctrl_c(tmp_path):
             "job",
             job,
         ]
-        with subprocess.Popen(command, stdin=terminal, cwd=tmp_path) as process:
-            try:
-                keyboard.write(b"hello\n")
-                wait_for("the input", lambda: (tmp_path / "typed").read_text() == "hello\n")
-                keyboard.write(b"\x03")
-                assert process.wait(60) == 0 and not processes_in(tmp_path)
-            finally:
-                process.kill()
+        with Process("lock", command, tmp_path / "log", stdin=terminal, cwd=tmp_path) as process:
+            keyboard.write(b"hello\n")
+            wait_for("the input", lambda: (tmp_path / "typed").read_text() == "hello\n")
+            process.expect_exit(0)
+            keyboard.write(b"\x03")
+            process.wait_exit(0)
+            assert not processes_in(tmp_path)
         assert site.servers[0].get_json("/v1/session/list") == []
 
 

@@ -382,6 +382,11 @@ def test_a_removed_server_keeps_only_its_backups(site):
 @pytest.mark.parametrize("address", ["98", "22"], ids=["unreachable", "reused address"])
 def test_the_removal_lists_what_remains_on_a_lost_host(site, address):
     name, bystander = "lost-" + address, site.named["app-22"]
+    # A description cannot give one address to two hosts, so the bystander is reached by its name.
+    description = site.path / "description.hcl"
+    description.write_text(
+        description.read_text().replace('address = "%s"' % bystander.address, "")
+    )
     site.command("add -app %s=%s%s" % (name, SUBNET, address))
     output = remove(site, name)
     assert name + " was not erased" in output and "/etc/proconsul.d: the gossip key" in output

@@ -122,21 +122,6 @@ bool site_add_patroni_tls(struct site *site, const struct site_member *member)
 
 /* --- clients --- */
 
-/* An alias can be moved to any cluster that has it. */
-static bool host_may_reach(const struct site *site, const json_t *host, const char *scope)
-{
-    const json_t *alias = json_object_get(json_object_get(site->clusters, scope), "alias");
-    const char *used;
-
-    for (size_t i = 0; (used = site_item(host, "uses", i)) != NULL; i++) {
-        if (strcmp(used, scope) == 0 ||
-            json_equal(alias, json_object_get(json_object_get(site->clusters, used), "alias"))) {
-            return true;
-        }
-    }
-    return false;
-}
-
 /* PgBouncer has one mode for all its servers. */
 void site_put_pgbouncer_tls(struct buffer *out, struct site *site, const char *name)
 {
@@ -147,7 +132,7 @@ void site_put_pgbouncer_tls(struct buffer *out, struct site *site, const char *n
     json_object_foreach(site->clusters, scope, cluster)
     {
         if (json_object_get(cluster, "port") != NULL &&
-            host_may_reach(site, json_object_get(site->hosts, name), scope)) {
+            site_used_for(site, json_object_get(site->hosts, name), cluster) != NULL) {
             offered = offered || site_offers_tls(cluster);
             *(requires_tls(cluster) ? &strict : &lax) = scope;
         }

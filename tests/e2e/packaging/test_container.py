@@ -28,7 +28,8 @@ BUILD_TYPE = os.environ.get("IMAGE_BUILD_TYPE", "None")
 BUILD_OPTIONS = " --build-arg BASE=localhost/base --build-arg BUILD_TYPE=" + BUILD_TYPE
 GUIDE = blocks("how-to/container.md")
 COMPOSE_DIR = "server/package/compose-site"
-ADDED_BYTES_MAX = 15 << 20  # On Debian 12, curl and its libraries take almost 5 MiB of this.
+# The tests build the program without optimization. On Debian 12, curl takes almost 5 MiB.
+ADDED_BYTES_MAX = 16 << 20
 ADDRESS = "10.1.2.3"  # address of eth0 in the container
 
 # Makes a debootstrap root resemble a published base image, which has no package lists or caches.
@@ -188,7 +189,7 @@ def status(pid, field):
     )[field].split()
 
 
-def test_the_image_adds_at_most_15_mib_to_its_base(image):
+def test_the_image_adds_at_most_16_mib_to_its_base(image):
     print(
         "added: %.2f MiB" % (sum(image.added.values()) / 2**20),
         sorted(image.added.items(), key=lambda item: -item[1])[:12],

@@ -320,14 +320,14 @@ def test_the_index_tells_apart_the_faults_that_the_status_cannot_see():
 
     with contextlib.closing(RunbookSite()) as site:
         site.start()
-        site.sql("db-11", "CREATE USER shop PASSWORD 'PASSWORD'")
+        site.sql("db-11", "ALTER USER shop PASSWORD 'PASSWORD'")
         assert_row("9000", "works")
         add_firewall_rule(site, "db-11", "input", "ip saddr 10.0.0.21 tcp dport 5432 drop")
         assert_row("timeout expired", "firewall")
         add_firewall_rule(site, "app-21", "input", "tcp sport 5432 meta length > 1400 drop")
         assert_row("sending signal TERM", "MTU")
         sleep = "PGPASSWORD=PASSWORD psql -h db-11 -U shop -c 'SELECT pg_sleep(600)' postgres"
-        site.run("app-21", "for i in $(seq 100); do %s >/dev/null 2>&1 & sleep 0.2; done" % sleep)
+        site.run("app-21", "for i in $(seq 130); do %s >/dev/null 2>&1 & sleep 0.2; done" % sleep)
         assert_row("remaining connection slots are reserved", "max_connections")
 
 

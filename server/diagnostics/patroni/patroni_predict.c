@@ -291,7 +291,7 @@ static enum patroni_outcome replica_streams(const struct member *replica)
 
 /* Returns true if another host streams from the leader under the replica's name, as a standby
  * leader in a second datacenter may. One connection from an unexpected address is no evidence while
- * the replica follows, because NAT or a second interface gives the same picture. */
+ * the replica has the leader's WAL, because NAT or a second interface gives the same picture. */
 static bool replica_has_namesake(const struct model *model, const struct member *replica)
 {
     struct slice rows = model->source.senders, address = SLICE_EMPTY, host;
@@ -307,6 +307,7 @@ static bool replica_has_namesake(const struct model *model, const struct member 
         }
     }
     return address.size > 0 && replica->follows == PATRONI_NO &&
+           replica_is_behind(model, replica, 0, 0) &&
            patroni_member_endpoint(replica->key->text, &host, &port) &&
            cidr_of_address(host).ip_size > 0 && !slice_equal_nocase(host, address);
 }

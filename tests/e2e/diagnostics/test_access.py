@@ -76,6 +76,16 @@ def test_status_makes_no_promise_for_a_standby_with_a_namesake(server):
     assert expect("ambiguous-standby", replica.address, "10.0.1.2") == "maybe"
     assert expect("synchronous", replica.address, replica.address) == "no"  # It has reconnected.
     assert expect("synchronous", "10.0.1.2") == "no"  # NAT
+
+    def reasons():
+        problems = records.clusters(server)["service/names/leader"]["Problems"]
+        return {problem.get("Reason") for problem in problems}
+
+    # At the start of a switchover, the primary's last check still lists the standby behind NAT.
+    replica.report("replica", **records.LEADER)
+    wait_for("the interruption", lambda: "not-replicating" in reasons(), 30)
+    assert "ambiguous-standby" not in reasons()
+    replica.report("replica", **records.REPLICA)
     # The standby falls behind, although something under its name still confirms the commits.
     primary.write("kv/service/names/status", optime=100 * records.MIB + 4096)
     assert expect("ambiguous-standby", "10.0.1.2") == "maybe"

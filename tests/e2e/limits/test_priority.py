@@ -24,6 +24,8 @@ LEADER = "/v1/kv/service/shop/leader"
 MAY_WRITE, MAY_READ = (
     'key_prefix "service/shop/" { policy = "%s" }' % access for access in ("write", "read")
 )
+# A crowd that may read its listings does not finish in the order of its requests.
+MAY_WRITE_NODES = '\nkey "" { policy = "write" }\nnode_prefix "" { policy = "write" }'
 
 
 def get(path, token="", headers=None):
@@ -122,7 +124,7 @@ def test_the_priority_needs_the_header_the_route_and_the_permission(shop):
         get(CLUSTER, acl.grant(shop.server, MAY_READ)),
         get(CLUSTER, token, {}),
         get("/v1/kv/service/shop?recurse=1", token),  # This includes the scope shop2.
-        get("/v1/catalog/nodes", shop.site.token),
+        get("/v1/catalog/nodes", acl.grant(shop.server, MAY_WRITE + MAY_WRITE_NODES)),
     ):
         # The first request of any token passes the others, so the crowd has the same token.
         crowd = get(SHORT, request[2]["X-Consul-Token"], {})

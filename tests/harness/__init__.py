@@ -1,8 +1,8 @@
 """Starts, observes and stops the processes of the end-to-end tests and the benchmarks.
 
 A Site has Hosts. An Agent or a Patroni Member runs on a Host, and each running program is a
-Process. These classes have no subclasses: options and attributes select every variation. See
-docs/internals/contributing.md for an example.
+Process. A Member has a Fence. These classes have no subclasses: options and attributes select every
+variation. See docs/internals/contributing.md for an example.
 
 This directory has only what a Site consists of. The helpers for single topics are in topics/.
 

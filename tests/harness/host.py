@@ -51,6 +51,7 @@ class Host:
         self.programs: dict[str, Process] = {}  # the last process of each program
         # These functions find the processes that others have started, such as PostgreSQL's.
         self.descendants: dict[str, Callable[[], set[int]]] = {}
+        self.on_power_loss: list[Callable[[], None]] = []  # for lose_memory()
         self.systemd: Systemd | None = None  # is set between boot() and power_off()
         self.extra_uptime_s = 0  # what the host's monotonic clock adds to the test's
         if sandbox.has_time_namespaces():
@@ -154,6 +155,12 @@ class Host:
         self.kill(*self.programs, *self.descendants)
         for process in self.programs.values():
             process.wait()
+        self.lose_memory()
+
+    def lose_memory(self) -> None:
+        """Removes the files that a real host would keep in /run."""
+        for function in self.on_power_loss:
+            function()
 
     def remove_namespace(self) -> None:
         pids = set(map(int, network.run("ip", "netns", "pids", self.namespace).split()))

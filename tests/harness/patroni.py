@@ -17,6 +17,7 @@ import psycopg2
 from . import database
 from .agent import DNS_PORT, Agent, Config
 from .database import CREATE_TABLE, EXPECTED, PASSWORD, Commit, Inserter
+from .fence import Fence
 from .host import Host, run_as_owner
 from .process import Process
 from .waiting import Value, wait_for
@@ -53,12 +54,14 @@ class Member:
     def __init__(self, name: str, agent: Agent, host: Host | None = None) -> None:
         self.name, self.agent, self.host = name, agent, host or agent.host
         self.address, self.port, self.scope = self.host.address, 5432, SCOPE
-        self.directory = os.path.join(agent.site.dir, name)
+        self.api_port = 8008
+        self.directory: str = os.path.join(agent.site.dir, name)
         os.makedirs(self.directory, exist_ok=True)
         os.chmod(self.directory, 0o700)  # PostgreSQL's Unix socket needs no password.
-        self.owner = run_as_owner(self.directory)
+        self.owner: Config = run_as_owner(self.directory)
         self.host.descendants["postgres"] = self._postgres_pids
         agent.site.cleanup.callback(self._remove_shared_memory)
+        self.fence = Fence(self)
         self.extra: Config = {}  # overrides sections of the configuration; None removes one
         self.tags: Config = {}
         self.api_listens_everywhere = False  # This needs a host with its own network namespace.
@@ -100,9 +103,10 @@ class Member:
     # --- the processes ---
 
     def config(self) -> Config:
-        rest_api, listen = self.address + ":8008", "%s:%d" % (self.address, self.port)
-        api_listen = "0.0.0.0:8008" if self.api_listens_everywhere else rest_api
-        config = {
+        host = "[%s]" % self.address if ":" in self.address else self.address
+        rest_api, listen = "%s:%d" % (host, self.api_port), "%s:%d" % (host, self.port)
+        api_listen = "0.0.0.0:%d" % self.api_port if self.api_listens_everywhere else rest_api
+        config: Config = {
             "scope": self.scope,
             "name": self.name,
             "tags": self.tags,
@@ -125,6 +129,8 @@ class Member:
             },
             **self.extra,
         }
+        if hook := self.fence.hook():
+            config["postgresql"] = config["postgresql"] | {"pre_promote": hook}
         return {key: value for key, value in config.items() if value is not None}
 
     def write_config(self) -> str:
@@ -135,14 +141,16 @@ class Member:
 
     def start(self) -> None:
         command = [sys.executable, "-m", "patroni", self.write_config()]
-        env = {"PATH": "/usr/sbin:/usr/bin:/bin", "HOME": self.directory, "LC_ALL": "C.UTF-8"}
+        self.fence.start_after_boot()
+        path = self.fence.install_program() + ":/usr/sbin:/usr/bin:/bin"
+        env = {"PATH": path, "HOME": self.directory, "LC_ALL": "C.UTF-8"}
         self.host.start("patroni", *command, env=env, cwd=self.directory, **self.owner)
 
     def stop(self) -> None:
         self.process.stop(120)
 
     def die(self) -> None:
-        """Kills Patroni and PostgreSQL, but not the agent."""
+        """Kills Patroni and PostgreSQL, but not the agent or the fence."""
         self.host.kill("patroni", "postgres")
         self.process.wait()
 
@@ -186,7 +194,7 @@ class Member:
     def request(self, method: str, path: str, body: Any = None, timeout: float = 5) -> Any:
         """Calls the REST API, and returns the decoded response. Raises OSError unless the status is
         200."""
-        connection = http.client.HTTPConnection(self.address, 8008, timeout=timeout)
+        connection = http.client.HTTPConnection(self.address, self.api_port, timeout=timeout)
         login = base64.b64encode("{username}:{password}".format(**API_LOGIN).encode())
         headers = {"Authorization": "Basic " + login.decode()}
         with self.host.inside(), contextlib.closing(connection):
@@ -248,6 +256,7 @@ class PatroniCluster:
     ) -> None:
         self.site, self.pgbouncer = site, pgbouncer
         self.name_servers = name_servers or site.servers
+        self.server: Agent | None = None  # for key(); the default is the site's first server
         self.app = app or site.add_host("app", 64)
         self.dns_port = 53 if pgbouncer else 8053
         self.members = []
@@ -321,12 +330,12 @@ class PatroniCluster:
 
         require("%d replicas" % count, streaming, seconds)
 
-    # --- Patroni's keys, as the first server reports them ---
+    # --- Patroni's keys, as `server` reports them ---
 
     def key(self, name: str) -> str:
         """Returns the value of a key, or "" if it does not exist."""
         path = "/v1/kv/service/%s/%s" % (self.members[0].scope, name)
-        entries = self.site.servers[0].get_json(path, timeout=5) or [{}]
+        entries = (self.server or self.site.servers[0]).get_json(path, timeout=5) or [{}]
         return base64.b64decode(entries[0].get("Value") or "").decode()
 
     def holder(self) -> Member | None:
@@ -358,6 +367,40 @@ class PatroniCluster:
     def configure(self, **change: Any) -> None:
         """Changes the dynamic configuration."""
         require("a holder of the lock", self.holder).request("PATCH", "/config", change)
+
+    # --- the fences ---
+
+    def use_fences(self, delay: int | None = None) -> None:
+        """Gives each member of a cluster that has not started a fence. `delay` is the setting
+        proconsul.early_failover."""
+        for member in self.members:
+            member.fence.enabled = True
+            member.dcs_settings = member.dcs_settings | {"failsafe_mode": True}
+            if delay is not None:
+                member.dcs_settings["proconsul"] = {"early_failover": delay}
+
+    def record(self) -> Config:
+        """Returns the fences' record, or {} if there is none."""
+        return dict(json.loads(self.key("fence") or "{}"))
+
+    def report(self, member: Member) -> Config:
+        """Returns the last report of a member's fence, or {} if there is none."""
+        return dict(json.loads(self.key("fenced/" + member.name) or "{}"))
+
+    def fenced(self, listed: Iterable[Member] | None = None, **fields: Any) -> Member | None:
+        """Returns the holder of the lock if it owns the record, and gets promises from exactly the
+        members `listed`, by default all others. The record must also have the `fields`."""
+        holder, record = self.holder(), self.record()
+        if holder is None or record.get("member") != holder.name or record.get("silent"):
+            return None
+        names = {one.name for one in (self.members if listed is None else listed)} - {holder.name}
+        matches = all(record.get(key) == value for key, value in fields.items())
+        return holder if matches and set(record.get("listed", [])) == names else None
+
+    def wait_fenced(self, listed: Iterable[Member] | None = None, **fields: Any) -> Member:
+        """Waits for fenced(), and returns the primary."""
+        members = None if listed is None else list(listed)
+        return wait_for("a fenced cluster", lambda: self.fenced(members, **fields), 180, EXPECTED)
 
     # --- clients ---
 

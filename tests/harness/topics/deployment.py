@@ -25,7 +25,7 @@ from harness.sources import is_proconsul
 from harness.topics.isolation import Job
 from harness.waiting import Value
 
-PROGRAMS = ("agent", "patroni", "postgres", "dnsmasq", "haproxy", "pgbouncer")
+PROGRAMS = ("agent", "fence", "patroni", "postgres", "dnsmasq", "haproxy", "pgbouncer")
 PREFIX = "/v1/kv/service/db/"
 TIMING = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}  # Patroni's defaults
 
@@ -156,6 +156,8 @@ class Deployment:
         host, user = member.host, {"username": "postgres", "password": PASSWORD}
         self.members[host] = member
         member.scope, member.dcs_settings = scope, settings
+        if is_proconsul(self.site.binary):
+            member.fence.binary = self.site.binary
         member.consul_settings = {"host": "127.0.0.1:8500", "register_service": True, "checks": []}
         member.postgresql_settings = {
             "authentication": {"superuser": user, "replication": user},
@@ -217,6 +219,8 @@ class Deployment:
         host.programs[program].wait(300)  # A frozen volume delays even the effect of SIGKILL.
         if program == "agent":
             self.start_agent(self.agents[host])
+        elif program == "fence":
+            self.members[host].fence.start()
         elif program == "patroni":
             self.members[host].start()
         else:
@@ -235,6 +239,7 @@ class Deployment:
         self.close_sockets(host)
 
     def boot(self, host: Host) -> None:
+        host.lose_memory()
         host.reconnect()
         for program in PROGRAMS:
             if program in host.programs:

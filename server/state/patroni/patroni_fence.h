@@ -15,6 +15,9 @@
 /* The range of the setting proconsul.early_failover. */
 enum { PATRONI_FENCE_DELAY_MS_MIN = 3 * 1000, PATRONI_FENCE_DELAY_MS_MAX = 600 * 1000 };
 
+/* An owner writes its record at least this often, which shows the servers that its fence runs. */
+enum { PATRONI_FENCE_REFRESH_MS = 60 * 1000 };
+
 /* Why a cluster has the long delay, ttl minus loop_wait. The first reason that applies counts. */
 enum patroni_fence_choice {
     PATRONI_FENCE_SHORT, /* It has not: the setting applies, if the servers allow that. */

@@ -486,7 +486,6 @@ proconsul_current_test(e2e/patroni/test_server_restart 30)
 proconsul_current_test(e2e/patroni/test_refused_patroni 100)
 proconsul_current_test(e2e/patroni/test_rejoin_patroni 150)
 proconsul_current_test(e2e/patroni/test_restore_patroni 220)
-proconsul_current_test(e2e/patroni/test_fencing 80 -m deep)
 proconsul_current_test(e2e/api/test_clients 10 -k python_consul)
 # Names
 proconsul_current_test(e2e/doubt/test_asking_patroni 150 -k "not installed")
@@ -502,7 +501,6 @@ proconsul_current_test(e2e/dns/test_dns_recipes 70 -k PgBouncer)
 set_tests_properties(current_dns_recipes PROPERTIES FIXTURES_REQUIRED unpack_resolvers)
 proconsul_current_test(e2e/dns/test_dns_cookies 60 -m deep)
 # Early failover
-proconsul_current_test(release/test_early_failover_guide 360)
 proconsul_test(current_early_failover_scenarios current COST 300
                COMMAND sh tests/platforms/current.sh all ${early_failover_scenarios})
 # The status

@@ -9,7 +9,8 @@
 - The commands in the manual and in the program's messages take tokens from files.
 - Each relative link in a Markdown file leads to an existing file and heading.
 - docs/README.md lists every page once, except the runbooks, which the incident page lists, and
-  the internals, which have their own index.
+  the internals, which have their own index. A page titled "Moved" only forwards the links of
+  earlier releases, and is not listed.
 - Each source path in a Markdown file, and each docs/ path in any file, exists.
 - Each test that a page names exists.
 - Each guarantee has a test with a mutant, and all mutants still apply to the sources.
@@ -631,7 +632,7 @@ def check_index():
                 yield "%s does not list %s" % (INCIDENT_PAGE, page)
         elif page.startswith("docs/") and page.endswith(".md") and page not in listed:
             index = INTERNALS_INDEX_PAGE if page.startswith(INTERNALS) else INDEX_PAGE
-            if page not in listed[index]:
+            if page not in listed[index] and not read(page).startswith("# Moved\n"):
                 yield "%s does not list %s" % (index, page)
             elif listed[index].count(page) > 1:
                 yield "%s lists %s more than once" % (index, page)

@@ -23,6 +23,8 @@ import yaml
 LOG = logging.getLogger("mkdocs.hooks")
 # These pages are for contributors, so the navigation and the search leave them out.
 INTERNALS = "internals/"
+# Such a page only forwards the links that earlier releases print, and is not in the navigation.
+MOVED = "# Moved\n"
 # The first page that quotes an error text is its remedy.
 ERROR_PAGES = ("runbooks/*.md", "reference/messages.md", "how-to/trace-name.md")
 FINDINGS_PAGE = "reference/doctor.md"
@@ -64,7 +66,8 @@ PARSER.add_render_rule("link_open", render_link)
 def on_nav(nav, files, **_):
     listed = {page.file.src_uri for page in nav.pages}
     for file in files.documentation_pages():
-        if file.src_uri not in listed and not file.src_uri.startswith(INTERNALS):
+        moved = pathlib.Path(file.abs_src_path).read_text(encoding="utf-8").startswith(MOVED)
+        if file.src_uri not in listed and not file.src_uri.startswith(INTERNALS) and not moved:
             LOG.warning("%s is missing from the navigation; add it to mkdocs.yml", file.src_uri)
 
 

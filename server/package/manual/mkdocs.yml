@@ -31,7 +31,7 @@ nav:
       - how-to/deploy.md
       - how-to/patroni-settings.md
       - how-to/applications.md
-      - how-to/fencing.md
+      - reference/fence.md
       - how-to/monitoring.md
       - how-to/backup.md
   - Run a site:
@@ -104,7 +104,6 @@ nav:
       - reference/limits.md
       - reference/threat-model.md
       - reference/messages.md
-      - reference/early-failover.md
       - reference/prepared-queries.md
       - reference/compatibility.md
       - reference/differences.md

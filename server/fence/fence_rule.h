@@ -49,7 +49,7 @@ struct fence_view {
     uint64_t record_index; /* the record's ModifyIndex, or 0 if it is missing and `record` zero */
     struct fence_record record;
     fence_member holder; /* the value of the leader key, or 0 */
-    bool holder_leads;   /* Its member key says that it runs as a primary. */
+    bool holder_leads;   /* It runs as a primary of the database in our data directory. */
     bool off;            /* as in struct patroni_fence_settings, or there are too many members */
     uint32_t delay_ms;   /* the delay that the settings and the servers call for */
     bool early;          /* It is the short one. */
@@ -153,8 +153,9 @@ struct fence {
     uint64_t view_ms;       /* when that read was sent */
     uint64_t current_ms;    /* The view counts as current until this time. */
     enum fence_request request;
-    uint64_t request_ms, retry_ms, written_ms;
-    bool outdated; /* A write may have changed the keys since the view. */
+    uint64_t request_ms;
+    uint64_t retry_ms, write_ms; /* the earliest times for the next request and the next write */
+    bool outdated;               /* A write may have changed the keys since the view. */
     bool denied;
 
     enum fence_postgres postgres;
@@ -170,10 +171,10 @@ struct fence {
     uint32_t peer_count;
     struct fence_peer peers[FENCE_MEMBERS_MAX];
     uint64_t alive_ms, dead_ms, probe_ms; /* starts of the probes of Patroni */
-    uint64_t suspected_ms;                /* since when the primary seems abandoned, or 0 */
+    uint64_t suspected_ms;                /* since when it has not held the lock, or 0 */
     enum patroni_fence_end ending;        /* The tenure must end for this reason. */
     uint64_t ending_ms;
-    bool stopping;
+    bool stopping, stopped;
     struct fence_end last;
     bool unreported;
     fence_member waiting; /* a member that waits for FENCE_STOPPED */
@@ -220,7 +221,7 @@ void fence_withdraw(struct fence *fence, uint64_t now_ms);
  * learned, counted from its own start. This returns what the fence knows of the delay, or 0. */
 uint32_t fence_known_delay_ms(const struct fence *fence);
 /* The same for a view that the hook has read itself. */
-uint32_t fence_view_delay_ms(const struct fence_view *view, fence_member self);
+uint32_t fence_view_delay_ms(const struct fence_view *view);
 /* Returns true if such a view shows that the hook must fail. `*held` starts as false, and belongs
  * to this function during one hook. */
 bool fence_view_refuses(const struct fence_view *view, fence_member self, bool *held);

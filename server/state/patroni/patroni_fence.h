@@ -28,6 +28,10 @@ enum patroni_fence_choice {
     PATRONI_FENCE_ASYNCHRONOUS,
 };
 
+/* Reads only the setting from `config`, the JSON in a "config" key. Sets `*delay_ms` if the result
+ * is PATRONI_FENCE_SHORT. The state machine uses it, so a change needs a new feature level. */
+enum patroni_fence_choice patroni_fence_setting(struct slice config, uint32_t *delay_ms);
+
 struct patroni_fence_settings {
     bool off; /* The cluster is paused or lacks failsafe_mode, or one of these is unclear. */
     enum patroni_fence_choice choice;

@@ -75,13 +75,10 @@ void cli_progress(uint64_t count, const char *what)
 const char *cli_placeholder(const struct cli_option *option)
 {
     static const char *const of_kind[] = {
-        [CLI_SWITCH] = "",
-        [CLI_TEXT] = "string",
-        [CLI_UINT] = "uint",
-        [CLI_INT] = "int",
-        [CLI_DURATION] = "duration",
-        [CLI_PAIR] = "key=value",
-        [CLI_OUTPUT] = "pretty|json",
+        [CLI_SWITCH] = "",        [CLI_OPTIONAL] = "string",
+        [CLI_TEXT] = "string",    [CLI_UINT] = "uint",
+        [CLI_INT] = "int",        [CLI_DURATION] = "duration",
+        [CLI_PAIR] = "key=value", [CLI_OUTPUT] = "pretty|json",
     };
 
     return option->value != NULL ? option->value : of_kind[option->kind];
@@ -139,6 +136,7 @@ static bool option_check(const struct cli_option *option, const char *value, str
                                option->name);
         }
         break;
+    case CLI_OPTIONAL:
     case CLI_TEXT:
         break;
     case CLI_UINT:
@@ -191,7 +189,7 @@ bool cli_parse(struct cli_call *call, const struct cli_command *command, int arg
         }
         if (name[size] == '=') {
             value = name + size + 1;
-        } else if (option->kind != CLI_SWITCH) {
+        } else if (option->kind != CLI_SWITCH && option->kind != CLI_OPTIONAL) {
             if (i == argc) {
                 return errmsg_fail(err, "flag needs an argument: -%s", option->name);
             }

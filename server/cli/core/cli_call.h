@@ -20,6 +20,7 @@ enum {
 /* The type of an option's value. Values are parsed as by Go's flag package. */
 enum cli_kind {
     CLI_SWITCH = 0, /* boolean; -name alone means -name=true */
+    CLI_OPTIONAL,   /* text that can follow only after "="; -name alone means -name=true */
     CLI_TEXT,
     CLI_UINT,
     CLI_INT,

@@ -8,8 +8,6 @@
 #include "server/cli/site/site_internal.h"
 
 enum { SITE_SERVERS_MAX = 7 }; /* maximum number of servers of a new site */
-/* The delay of -early-failover. A primary that is cut off has normally demoted itself by then. */
-enum { EARLY_FAILOVER_S = 15 };
 
 /* --- applying options to the description --- */
 
@@ -197,11 +195,34 @@ static void patroni_configure(struct site *site, const char *scope)
     }
 }
 
+/* The option also takes the values of a switch, where true stands for the default delay. */
+static bool delay_apply(struct site *site, const char *scope, bool is_new)
+{
+    const char *text = cli_option(site->call, "early-failover");
+    const json_t *cluster = json_object_get(site->clusters, scope);
+    bool on = false;
+
+    if (text == NULL) {
+        return true;
+    }
+    const bool is_switch = slice_parse_bool(slice_from_text(text), &on);
+
+    if (!is_new && json_object_get(cluster, "early_failover") == NULL) {
+        return (is_switch && !on) || site_error(site,
+                                                "-early-failover applies only to a new cluster. "
+                                                "For %s, follow docs/reference/fence.md",
+                                                scope);
+    }
+    if (!is_switch) {
+        return number_apply(site, scope, "early-failover", "early_failover");
+    }
+    return on || attribute_apply(site, scope, "early-failover", "early_failover", json_integer(0));
+}
+
 /* Applies the options that concern the complete configuration of Patroni. */
 static bool patroni_apply(struct site *site, const char *scope, bool added)
 {
     const struct cli_call *call = site->call;
-    const bool early = cli_option_on(call, "early-failover");
     json_t *cluster = json_object_get(site->clusters, scope);
 
     if (added && !cli_option_on(call, "existing")) {
@@ -209,14 +230,8 @@ static bool patroni_apply(struct site *site, const char *scope, bool added)
     }
     const bool configured = site_configures_patroni(cluster);
 
-    if (early && !(added && configured) && json_object_get(cluster, "early_failover") == NULL) {
-        return site_error(site,
-                          "-early-failover applies only to a new cluster. For %s, follow "
-                          "docs/reference/early-failover.md",
-                          scope);
-    }
-    if (early && added) {
-        (void)json_object_set_new(cluster, "early_failover", json_integer(EARLY_FAILOVER_S));
+    if (!delay_apply(site, scope, added && configured)) {
+        return false;
     }
     const char *directory = cli_option(call, "pg-data-dir");
 
@@ -376,6 +391,31 @@ static bool add(struct site *site)
     return options_apply(site) && site_commit(site);
 }
 
+/* Replaces the keys of the named clusters, or of all that have a fence. */
+static bool rotate_fence_keys(struct site *site)
+{
+    const struct cli_call *call = site->call;
+    const char *scope;
+    json_t *cluster;
+    bool any = call->argc > 1;
+
+    json_object_foreach(site->clusters, scope, cluster)
+    {
+        if (call->argc == 1 && site_is_fenced(cluster)) {
+            site_new_fence_key(site, scope);
+            any = true;
+        }
+    }
+    for (int i = 1; i < call->argc; i++) {
+        if (!site_is_fenced(json_object_get(site->clusters, call->argv[i]))) {
+            return site_error(site, "The site has no cluster \"%s\" with fence = true",
+                              call->argv[i]);
+        }
+        site_new_fence_key(site, call->argv[i]);
+    }
+    return any || site_error(site, "The site has no cluster with fence = true");
+}
+
 static bool rotate(struct site *site)
 {
     const struct cli_call *call = site->call;
@@ -388,11 +428,14 @@ static bool rotate(struct site *site)
     if (cli_option_on(call, "finish")) {
         return site_error(site, "-finish applies only to `site rotate certificates`");
     }
+    if (call->argc > 0 && strcmp(call->argv[0], "fence-key") == 0) {
+        return rotate_fence_keys(site) && site_commit(site);
+    }
     if (call->argc == 1 && strcmp(call->argv[0], "gossip-key") == 0) {
         site_new_gossip_key(site);
     } else if (call->argc == 0 || strcmp(call->argv[0], "tokens") != 0) {
-        return site_error(site,
-                          "Name what to rotate: certificates, gossip-key, or tokens [HOST...]");
+        return site_error(site, "Name what to rotate: certificates, fence-key [SCOPE...], "
+                                "gossip-key, or tokens [HOST...]");
     } else if (call->argc == 1) {
         json_object_foreach(site->hosts, name, host)
         {
@@ -461,7 +504,7 @@ static int run(const struct cli_call *call)
     {"pg-version", CLI_TEXT, "number", "PostgreSQL's major version in a new cluster, at least 14. Default: 15, as in Debian 12."}, \
     {"pg-data-dir", CLI_TEXT, "path", "PostgreSQL's data directory in a new cluster. Default: /var/lib/postgresql/SCOPE."}, \
     {"rest-port", CLI_TEXT, "port", "Port of Patroni's REST API. Default: 8008, or the next free one for a new cluster."}, \
-    {"early-failover", CLI_SWITCH, NULL, "Let a new cluster replace a primary whose host is silent for 15 s. That adds failovers."}, \
+    {"early-failover", CLI_OPTIONAL, "seconds", "Silence of the primary's host after which a new cluster fails over, or 0 for the whole ttl. Default: 18."}, \
     {"dbname", CLI_TEXT, "name,...", "Databases of that cluster, for PgBouncer. Default: the scope."}, \
     {"replica-port", CLI_TEXT, "port,...", "Ports under which the database hosts of this command define the service db-replica. Default: those of the cluster's other hosts."}, \
     {"coordinator", CLI_TEXT, "name,...", "With Citus, the database hosts of this command that belong to group 0."}, \
@@ -553,8 +596,8 @@ const struct cli_command cli_site_commands[] = {
      .arguments_max = 1,
      .run = run},
     {.name = "rotate",
-     .synopsis = "Writes new tokens, a new gossip key, or new database certificates",
-     .arguments = "[options] tokens [NAME...] | gossip-key | certificates",
+     .synopsis = "Writes new tokens, new keys, or new database certificates",
+     .arguments = "[options] tokens [NAME...] | gossip-key | fence-key [SCOPE...] | certificates",
      .about = "Without a name, all hosts get new tokens. The old ones work until `site revoke`.\n"
               "New certificates come from a new CA. The former one is trusted until -finish.",
      .examples = "site rotate tokens db3",

@@ -30,7 +30,7 @@ static json_t *safe_member_suffix(struct site *site, const char *scope)
     return json_string_nocheck(site_format(site, "_%s", datacenter));
 }
 
-static json_t *safe_roles(struct site *site, const char *scope)
+static json_t *safe_true(struct site *site, const char *scope)
 {
     (void)site;
     (void)scope;
@@ -57,7 +57,7 @@ static const struct choice {
      .risk = "PgBouncer's clients share session state, such as search_path and advisory locks",
      .anchor = "session-pooling"},
     {.key = "generate_roles",
-     .safe = safe_roles,
+     .safe = safe_true,
      .of_alias = true,
      .risk = "An application without a role of its own has the superuser's password",
      .anchor = "roles-for-applications"},
@@ -82,6 +82,10 @@ static const struct choice {
      .safe = safe_retained_wal,
      .risk = "A replica may not return after a reboot, and a stuck one can fill the primary's disk",
      .anchor = "limit-the-retained-wal"},
+    {.key = "fence",
+     .safe = safe_true,
+     .risk = "A primary whose Patroni is killed or frozen keeps committing beside its successor",
+     .anchor = "add-the-fence"},
 };
 
 /* The secrets tell, because checksums.json need not be in a backup of the directory. A cluster

@@ -186,7 +186,7 @@ static void add_rewind_login(json_t *postgresql)
 /* Adds and checks whatever depends on settings that a local one may have replaced. */
 static bool add_derived(struct site *site, const struct site_member *member)
 {
-    if (!site_add_patroni_tls(site, member)) {
+    if (!site_add_patroni_tls(site, member) || !site_add_fence(site, member)) {
         return false;
     }
     split_initdb_options(site, json_object_get(member->settings, "bootstrap"));

@@ -73,6 +73,32 @@ static void add_agent_actions(struct site *site, json_t *host, const char *name)
     }
 }
 
+/* Returns what the fence needs after a change of its file. Patroni must have the hook only while
+ * the fence runs, or a promotion would wait for the long delay. */
+static const char *fence_action(struct site *site, const char *name, const char *file)
+{
+    const char *scope = file + strlen("fence-");
+    const char *unit =
+        site_format(site, "proconsul-fence@%.*s", (int)(strlen(scope) - strlen(".conf")), scope);
+    json_t *old = site_keep(site, hcl_parse(json_get_slice(site->changes, name), NULL));
+    json_t *new = site_keep(site, hcl_parse(json_get_slice(site->files, name), NULL));
+
+    if (json_object_get(site->files, name) == NULL) {
+        return site_format(site, "after Patroni's reload, run `systemctl disable --now %s`", unit);
+    }
+    if (json_object_get(site->checksums, name) == NULL) {
+        return site_format(site, "before Patroni gets its file, run `systemctl enable --now %s`",
+                           unit);
+    }
+    for (const char *const *key = (const char *const[]){"token", "key", NULL}; *key != NULL;
+         key++) {
+        (void)json_object_del(old, *key);
+        (void)json_object_del(new, *key);
+    }
+    return site_format(site, "run `systemctl %s %s`", json_equal(old, new) ? "reload" : "restart",
+                       unit);
+}
+
 /* Returns the action that any change of a host's file needs, or NULL if there is none. */
 static const char *file_effect(const char *file)
 {
@@ -114,6 +140,9 @@ static void print_host(struct site *site, const char *name, json_t *host)
 
         if (effect != NULL) {
             site_list_add(host, "actions", effect);
+        } else if (fnmatch("fence-*.conf", file, 0) == 0) {
+            site_list_add(host, "actions",
+                          fence_action(site, site_format(site, "%s/%s", directory, file), file));
         } else if (fnmatch("*.hcl", file, 0) == 0) {
             add_agent_actions(site, host, site_format(site, "%s/%s", directory, file));
         }

@@ -5,7 +5,9 @@
 #include "server/cli/site/site_internal.h"
 #include "server/net/pki/pki.h"
 
-enum { GOSSIP_KEY_BYTES = 32 };
+#define FENCE_KEYS "fence_keys"
+
+enum { KEY_BYTES = 32 }; /* of a new gossip key, and of a fence's key */
 
 static bool is_uuid(const char *text)
 {
@@ -48,14 +50,21 @@ static bool map_open(struct site *site, const char *name, json_t **map)
                               site_path(site, SITE_SECRETS), name);
 }
 
-bool site_secrets_open(struct site *site)
+/* Returns the number of bytes in a key, or 0 if it is not Base64. */
+static size_t key_size(struct site *site, struct slice text)
 {
     struct buffer key = {0};
-    const bool decoded =
-        json_base64_decode(&key, json_get_slice(site->secrets, "gossip_key"), &site->err);
+    const bool decoded = json_base64_decode(&key, text, &site->err);
     const size_t size = json_string_length(site_keep_buffer(site, &key));
 
-    if (!decoded || (size != 16 && size != 24 && size != GOSSIP_KEY_BYTES) ||
+    return decoded ? size : 0;
+}
+
+bool site_secrets_open(struct site *site)
+{
+    const size_t size = key_size(site, json_get_slice(site->secrets, "gossip_key"));
+
+    if ((size != 16 && size != 24 && size != KEY_BYTES) ||
         !is_uuid(json_get_text(site->secrets, "management_token")) ||
         !is_uuid(json_get_text(site->secrets, "site_key"))) {
         return site_error(site,
@@ -67,16 +76,43 @@ bool site_secrets_open(struct site *site)
            map_open(site, "revoked", &site->revoked) && map_open(site, "servers", &site->servers);
 }
 
-void site_new_gossip_key(struct site *site)
+static json_t *new_key(struct site *site)
 {
-    char key[GOSSIP_KEY_BYTES];
+    char key[KEY_BYTES];
     struct buffer quoted = {0};
 
     random_bytes(key, sizeof(key));
     json_put_base64(&quoted, slice_from(key, sizeof(key)));
     const char *json = json_string_value(site_keep_buffer(site, &quoted));
 
-    (void)json_object_set_new(site->secrets, "gossip_key", json_loads(json, JSON_DECODE_ANY, NULL));
+    return site_keep(site, json_loads(json, JSON_DECODE_ANY, NULL));
+}
+
+void site_new_gossip_key(struct site *site)
+{
+    (void)json_object_set(site->secrets, "gossip_key", new_key(site));
+}
+
+void site_new_fence_key(struct site *site, const char *scope)
+{
+    (void)json_object_set(site_child(site->secrets, FENCE_KEYS), scope, new_key(site));
+}
+
+const char *site_fence_key(struct site *site, const char *scope)
+{
+    const json_t *keys = site_child(site->secrets, FENCE_KEYS);
+
+    if (json_object_get(keys, scope) == NULL) {
+        site_new_fence_key(site, scope);
+    }
+    if (key_size(site, json_get_slice(keys, scope)) != KEY_BYTES) {
+        (void)site_error(site,
+                         "\"" FENCE_KEYS "\" in %s has no valid key for %s. Give one from "
+                         "`proconsul keygen`, or delete the entry",
+                         site_path(site, SITE_SECRETS), scope);
+        return NULL;
+    }
+    return json_get_text(keys, scope);
 }
 
 bool site_secrets_create(struct site *site)

@@ -460,6 +460,7 @@ bool site_generate(struct site *site)
 
     site_complete_new_members(site);
     site_choices_complete(site);
+    site_fence_complete(site);
     if (!site_validate(site) || !site_secrets_update(site) || !site_local_read(site) ||
         !site_connections_complete(site)) {
         return false;

@@ -7,7 +7,6 @@
 #include "server/cli/site/site_internal.h"
 #include "server/net/address.h"
 
-#define PATRONI_DIR "/etc/patroni/"
 #define GUIDE "docs/how-to/upgrade-cluster.md#require-tls"
 
 static bool requires_tls(const json_t *cluster)
@@ -39,7 +38,7 @@ static void set_default(json_t *section, const char *key, const char *value)
 
 static const char *own_file(struct site *site, const struct site_member *member, const char *ending)
 {
-    return site_format(site, PATRONI_DIR "server-%s.%s", member->scope, ending);
+    return site_format(site, SITE_PATRONI_DIR "server-%s.%s", member->scope, ending);
 }
 
 /* Returns true if a parameter is set in the member's file or in the dynamic configuration. */
@@ -83,7 +82,7 @@ static void add_restapi(struct site *site, const struct site_member *member, con
     if (json_object_get(restapi, "certfile") != NULL) {
         return;
     }
-    set_default(restapi, "cafile", PATRONI_DIR SITE_DATABASE_CA);
+    set_default(restapi, "cafile", SITE_PATRONI_DIR SITE_DATABASE_CA);
     if (requires_tls(member->cluster)) {
         site_set(restapi, "certfile", own_file(site, member, "crt"));
         site_set(restapi, "keyfile", own_file(site, member, "key"));
@@ -114,7 +113,7 @@ bool site_add_patroni_tls(struct site *site, const struct site_member *member)
     {
         if (requires_tls(member->cluster)) {
             set_default(login, "sslmode", "verify-full");
-            set_default(login, "sslrootcert", PATRONI_DIR SITE_DATABASE_CA);
+            set_default(login, "sslrootcert", SITE_PATRONI_DIR SITE_DATABASE_CA);
         }
     }
     return true;

@@ -8,7 +8,7 @@
 #include "kv/util/macros.h"
 #include "raft/raft.h"
 #include "server/cli/site/site_internal.h"
-#include "server/state/early/early.h"
+#include "server/state/patroni/patroni_fence.h"
 
 enum { NAME_BYTES_MAX = 63 };
 /* The rules of pg_hba need SCRAM, which came with version 10, and is initdb's default since 14. */
@@ -203,6 +203,17 @@ static const char *patroni_conflict(struct site *site, const char *scope, const 
     return same && site_configures_patroni(neighbor) ? "pg_data_dir" : NULL;
 }
 
+static bool check_delay(struct site *site, const json_t *cluster)
+{
+    const int min = PATRONI_FENCE_DELAY_MS_MIN / 1000, max = PATRONI_FENCE_DELAY_MS_MAX / 1000;
+    const json_int_t delay = site_number(cluster, "early_failover", 0);
+
+    return delay == 0 || (delay >= min && delay <= max) ||
+           site_error_at(site, cluster, "early_failover",
+                         "The early_failover must be between %d and %d, or 0 for the whole ttl",
+                         min, max);
+}
+
 static bool check_patroni(struct site *site, const char *scope, const json_t *cluster)
 {
     const char *name, *key;
@@ -228,8 +239,7 @@ static bool check_patroni(struct site *site, const char *scope, const json_t *cl
                        PG_VERSION_MAX) &&
            check_range(site, cluster, "retained_wal_mb", RETAINED_WAL_MB_MIN, INT32_MAX) &&
            check_member_names(site, cluster) && site_check_networks(site, cluster) &&
-           check_range(site, cluster, "early_failover", EARLY_DELAY_MS_MIN / 1000,
-                       EARLY_DELAY_MS_MAX / 1000);
+           check_delay(site, cluster);
 }
 
 /* `reserved` maps the services of the servers and of the clusters to their owners. */

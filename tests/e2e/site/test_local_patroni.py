@@ -78,6 +78,8 @@ def as_hcl(rng, path, value):
 
 @pytest.mark.parametrize("seed", range(8))
 def test_every_setting_arrives_and_removes_no_other(shop, seed):
+    shop.edit("fence = true", "fence = false")  # Its hook depends on the ttl.
+    shop.run("generate")
     rng, expected = random.Random(seed), config(shop)
     texts, twice = {LOCAL: "", HOST: ""}, set()
     for file, text in texts.items():

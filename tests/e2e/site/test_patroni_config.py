@@ -55,14 +55,15 @@ def test_a_new_cluster_has_the_recommended_settings(shop):
     assert parameters["tcp_keepalives_idle"] + probes == 120
     for key in "pg_hba", "use_unix_socket", "use_unix_socket_repl":
         assert whole["bootstrap"]["dcs"]["postgresql"].pop(key)
-    assert whole["bootstrap"]["dcs"] == recommended | {"synchronous_mode": True}
+    recommended |= {"synchronous_mode": True, "proconsul": {"early_failover": 18}}
+    assert whole["bootstrap"]["dcs"] == recommended
     assert {"locale": "C.UTF-8"} in whole["bootstrap"]["initdb"]
     assert whole["restapi"].items() > part.pop("restapi").items() and whole.items() > part.items()
     assert whole["restapi"]["connect_address"] == "[fd00::11]:8008"
 
 
 def test_the_options_reach_the_file_and_later_hosts_follow(shop):
-    options = "-scope new -pg-version 17 -pg-data-dir /srv/new -early-failover -port 5433"
+    options = "-scope new -pg-version 17 -pg-data-dir /srv/new -early-failover=15 -port 5433"
     shop.run("add -replace s1 -database s1 -replica-port 5433 " + options)
     shop.run("add -database later=10.0.0.9 -scope new")
     for host in ("s1", "later"):
@@ -119,7 +120,6 @@ def test_a_host_without_its_file_is_named(shop):
         ("-app a -existing", "Give its -scope"),
         ("-database a -scope x,y -rest-port 8010", "exactly one -scope"),
         ("-database a -scope x -existing -early-failover", "only to a new cluster"),
-        ("-database a -scope shop -early-failover", "only to a new cluster"),
         ("-database a -scope x -existing -pg-version 17", "have no effect"),
         ("-database a -scope shop -pg-version 17", "has another pg_version"),
         ("-database a -scope shop -pg-data-dir /srv", "has another pg_data_dir"),
@@ -221,6 +221,7 @@ def test_local_settings_are_merged(shop):
     assert "db: install these files; update Patroni's settings" in shop.run("generate")
     expected["tags"] = {"noloadbalance": True, "nosync": True}
     expected["bootstrap"]["dcs"]["ttl"] = 60
+    expected["postgresql"]["pre_promote"] = expected["postgresql"]["pre_promote"].replace("37", "57")
     expected["postgresql"]["parameters"]["shared_buffers"] = "2GB"
     rules = expected["bootstrap"]["dcs"]["postgresql"]["pg_hba"]
     rules.insert(0, "host all all 10.0.5.7/32 reject")

@@ -31,6 +31,7 @@ def test_each_host_gets_only_its_own_secrets(tmp_path):
     assert yaml.safe_load(generated)["restapi"] == {"thread_pool_size": 64}
     assert yaml.safe_load("restapi: {listen: own}\n" + generated)["restapi"] == {"listen": "own"}
     patroni = {"patroni-main.yml", "config-main.yml", "server-main.crt", "server-main.key"}
+    patroni.add("fence-main.conf")
     assert set(tree(hosts / "s1")) == common | patroni | {"server.hcl", "ca-key.pem"}
     secrets = re.findall(
         r'(?:initial_management|site_key) = "(.*)"', (hosts / "s2" / "server.hcl").read_text()

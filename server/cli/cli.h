@@ -72,6 +72,10 @@ int cli_doctor(const struct cli_call *call);
 /* `explain`: prints the history of a key, node or service. Works without a leader. Returns 1 if an
  * argument is invalid or the request fails. */
 int cli_explain(const struct cli_call *call);
+/* `fence`: runs a fence until it is stopped, or checks its file. Returns 1 if it cannot start. */
+int cli_fence(const struct cli_call *call);
+/* `fence hook`: waits until this member may be promoted. Returns 1 only if it has lost the lock. */
+int cli_fence_hook(const struct cli_call *call);
 /* `force-leave`: marks a failed member as left. Returns 1 if the request fails. */
 int cli_force_leave(const struct cli_call *call);
 /* `info`: prints the agent's statistics. Returns 1 if the request fails. */

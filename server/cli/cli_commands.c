@@ -91,6 +91,34 @@ static const struct cli_command kv_commands[] = {
     CLI_END,
 };
 
+/* --- fence --- */
+
+static const struct cli_option fence_options[] = {
+    {"check", CLI_SWITCH, NULL, "Only validates the file."},
+    CLI_END,
+};
+static const struct cli_option fence_hook_options[] = {
+    {"delay", CLI_DURATION, NULL,
+     "Time to wait if neither the fence nor the servers can tell the delay. Use Patroni's ttl "
+     "minus loop_wait. Default: 60s."},
+    CLI_END,
+};
+static const struct cli_command fence_commands[] = {
+    {.name = "hook",
+     .synopsis = "Holds a promotion until the former primary has stopped",
+     .arguments = "[options] FILE",
+     .about =
+         "Patroni runs this command as postgresql.pre_promote. It fails only if another "
+         "member holds the lock. After any other problem, it waits for the delay and succeeds.",
+     .examples = "fence hook -delay=37s /etc/patroni/fence-shop.conf",
+     .options = fence_hook_options,
+     .local = true,
+     .raw = true,
+     .arguments_max = 1,
+     .run = cli_fence_hook},
+    CLI_END,
+};
+
 /* --- catalog, session --- */
 
 static const struct cli_option catalog_nodes_options[] = {
@@ -686,6 +714,19 @@ const struct cli_command cli_commands[] = {
      .native = true,
      .everyday = true,
      .run = cli_explain},
+    {.name = "fence",
+     .synopsis = "Stops a primary before another member is promoted",
+     .arguments = "[options] FILE",
+     .about = "Run one fence beside each Patroni, as PostgreSQL's user. SIGTERM withdraws the "
+              "member and leaves PostgreSQL running. SIGHUP reads the token and the key again. See "
+              "docs/reference/fence.md.",
+     .examples = "fence /etc/patroni/fence-shop.conf\nfence -check /etc/patroni/fence-shop.conf",
+     .options = fence_options,
+     .local = true,
+     .native = true,
+     .arguments_max = 1,
+     .run = cli_fence,
+     .commands = fence_commands},
     {.name = "force-leave",
      .synopsis = "Marks a failed member as having left the site",
      .arguments = "[options] name",

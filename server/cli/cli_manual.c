@@ -129,7 +129,7 @@ int cli_manual(const struct cli_call *call)
         "For the options and an example, run \\fBproconsul\\fR \\fIcommand\\fR "
         "\\fB\\-h\\fR.\n.sp\n.PD 0\n");
     while ((command = manual_next(&walk)) != NULL) {
-        if (command->commands == NULL) {
+        if (command->run != NULL) {
             (void)printf(".TP 22\n.B ");
             manual_text(walk.name);
             manual_text(command->synopsis);

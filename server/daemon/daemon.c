@@ -15,6 +15,7 @@
 #include "server/base/data_format.h"
 #include "server/base/duration.h"
 #include "server/base/file.h"
+#include "server/base/notify.h"
 #include "server/base/version.h"
 #include "server/daemon/daemon_internal.h"
 #include "server/daemon/daemon_scopes.h"
@@ -310,9 +311,9 @@ static void daemon_report_unapplied(struct daemon *daemon, const struct config *
         log_write(LOG_WARN, "agent",
                   "these changed config keys take effect only after a restart:%.*s",
                   (int)keys->size, keys->data);
-        process_notify("STATUS=Some settings need a restart");
+        notify_send("STATUS=Some settings need a restart");
     } else {
-        process_notify("STATUS=All settings are applied"); /* The Ansible role reads this text. */
+        notify_send("STATUS=All settings are applied"); /* The Ansible role reads this text. */
     }
 }
 
@@ -497,7 +498,7 @@ static void daemon_on_signal(uv_signal_t *handle, int signal_number)
     if (daemon->agent != NULL) {
         agent_ignore_scripts(daemon->agent);
     }
-    process_notify("STOPPING=1");
+    notify_send("STOPPING=1");
     if (!daemon->leaving) {
         life->release = agent_release_start(daemon->agent, daemon_begin_shutdown, life);
     }
@@ -549,7 +550,7 @@ static void daemon_on_watchdog(uv_timer_t *handle)
         activation_tick();
     }
     if (now_ms >= life->pulse_ms) {
-        life->pulse_ms = now_ms + process_pulse();
+        life->pulse_ms = now_ms + notify_pulse();
     }
     if (now_ms >= life->trim_ms) {
         life->trim_ms = now_ms + DAEMON_TRIM_MS;
@@ -714,7 +715,7 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
     daemon_security_report(daemon);
     activation_end();
     daemon_watches_set(daemon, config);
-    process_notify("READY=1");
+    notify_send("READY=1");
     log_flush();
     if (log_is_json()) {
         log_write(LOG_INFO, "agent", "Consul agent running!");
@@ -734,7 +735,7 @@ static void daemon_notify_failure(const struct errmsg *err)
 
     (void)snprintf(status, sizeof(status), "STATUS=Error starting agent: %.*s",
                    (int)strcspn(err->text, "\n"), err->text);
-    process_notify(status);
+    notify_send(status);
 }
 
 /* Stops all components. A server runs the event loop meanwhile, to wait for its worker threads. No

@@ -1,5 +1,4 @@
-/* Sets up the process and its data directory, notifies the service manager, and supervises
- * shutdown. */
+/* Sets up the process and its data directory, and supervises shutdown. */
 
 #include "server/daemon/process.h"
 
@@ -19,9 +18,7 @@
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
-#include <sys/socket.h>
 #include <sys/stat.h>
-#include <sys/un.h>
 #include <unistd.h>
 #include <uv.h>
 
@@ -390,32 +387,7 @@ void process_next_sequence(const char *data_dir, const struct uuid *node_id, str
     buffer_deinit(&content);
 }
 
-/* --- service manager and pid file --- */
-
-void process_notify(const char *state)
-{
-    const char *path = getenv("NOTIFY_SOCKET");
-    struct sockaddr_un address = {.sun_family = AF_UNIX};
-
-    if (path == NULL || (path[0] != '/' && path[0] != '@') ||
-        strlen(path) >= sizeof(address.sun_path)) {
-        return;
-    }
-    memcpy(address.sun_path, path, strlen(path));
-    if (path[0] == '@') {
-        /* A leading '@' denotes a socket in Linux's abstract namespace. */
-        address.sun_path[0] = '\0';
-    }
-    const int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
-    if (fd < 0) {
-        return;
-    }
-    const socklen_t size = (socklen_t)(offsetof(struct sockaddr_un, sun_path) + strlen(path));
-    if (sendto(fd, state, strlen(state), MSG_NOSIGNAL, (struct sockaddr *)&address, size) < 0) {
-        log_write(LOG_WARN, "agent", "cannot notify %s: %s", path, strerror(errno));
-    }
-    (void)close(fd);
-}
+/* --- the pid file --- */
 
 int process_write_pid_file(const char *path, struct errmsg *err)
 {
@@ -526,15 +498,4 @@ void process_keep_secrets(void)
      * prevent a core dump to a pipe. */
     (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
     (void)prctl(PR_SET_DUMPABLE, 0);
-}
-
-uint64_t process_pulse(void)
-{
-    const char *period_us = getenv("WATCHDOG_USEC");
-
-    if (period_us == NULL) {
-        return UINT32_MAX;
-    }
-    process_notify("WATCHDOG=1");
-    return strtoull(period_us, NULL, 10) / 1000 / 4;
 }

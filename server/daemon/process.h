@@ -2,7 +2,7 @@
 #define SERVER_DAEMON_PROCESS_H
 
 /* The agent's dealings with the operating system: memory, signals, the data directory, the node ID,
- * the service manager, and a guard that limits how long shutdown takes. These functions affect the
+ * and a guard that limits how long shutdown takes. These functions affect the
  * whole process. */
 
 #include <stdbool.h>
@@ -58,9 +58,6 @@ int process_choose_node_id(const char *data_dir, const char *configured, bool mu
 void process_next_sequence(const char *data_dir, const struct uuid *node_id, struct uuid *source,
                            uint64_t *start);
 
-/* Sends `state`, such as "READY=1", to the service manager using systemd's sd_notify protocol. Does
- * nothing if NOTIFY_SOCKET is not set. A failure to send is logged. */
-void process_notify(const char *state);
 /* Writes the process ID to the file at `path`. Returns 0, or -1 with `err` set. */
 int process_write_pid_file(const char *path, struct errmsg *err);
 
@@ -77,9 +74,5 @@ int process_write_file(const char *dir, const char *name, const char *text, stru
 /* Protects the secrets in memory by disabling core dumps and preventing other processes of the same
  * user from reading this process's memory. Cannot fail. */
 void process_keep_secrets(void);
-
-/* Sends a keep-alive to systemd's watchdog, if it is enabled. Returns the number of milliseconds
- * until the next call is due. */
-uint64_t process_pulse(void);
 
 #endif

@@ -103,6 +103,11 @@ endforeach()
 add_executable(site_sim)
 target_link_libraries(site_sim PRIVATE site)
 
+# fence_sim runs the rules of the fence in a model of a Patroni cluster.
+file(GLOB FENCE_SOURCES CONFIGURE_DEPENDS sim/fence/*.c)
+add_executable(fence_sim ${FENCE_SOURCES})
+target_link_libraries(fence_sim PRIVATE module::server_fence)
+
 # gossip_sim tests the gossip protocol by running many members in one process.
 add_executable(gossip_sim sim/gossip/gossip_sim.c sim/gossip/gossip_pool.c)
 target_link_libraries(gossip_sim PRIVATE module::server_gossip_core)
@@ -186,6 +191,6 @@ endif()
 
 # The system tests need only these programs. Optimizing all unit tests would double their build time.
 add_custom_target(programs)
-add_dependencies(programs proconsul sim site_sim gossip_sim gossip_member bench_clients bench_agents)
+add_dependencies(programs proconsul sim site_sim fence_sim gossip_sim gossip_member bench_clients bench_agents)
 
 include(suite.cmake)

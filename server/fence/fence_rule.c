@@ -195,6 +195,13 @@ static void lease_on_response(struct fence *fence, const struct fence_message *m
     peer->stamp_ms = message->stamp_ms;
 }
 
+/* Until a tenure is in the record, the same number can be drawn again after a reboot. The members
+ * would then take the requests, with their lower stamps, for repetitions. */
+static bool lease_may_ask(const struct fence *fence)
+{
+    return fence->tenure != 0 && fence->recorded;
+}
+
 static void lease_ask(struct fence *fence, uint64_t now_ms, struct fence_actions *out)
 {
     out->message = (struct fence_message){.kind = FENCE_ASK,
@@ -274,18 +281,7 @@ static void tenure_begin(struct fence *fence, uint64_t now_ms)
     fence->needed.count = 0;
     fence->delay_ms = view->delay_ms;
     fence->lease_ms = lease_from(now_ms, view->delay_ms);
-    fence->tick_ms = now_ms;
-    if (!record_is_own(fence)) {
-        return;
-    }
-    /* The members in an earlier record of ours have counted their silence for an unknown time. */
-    fence->needed = view->record.listed;
-    fence->lease_ms = now_ms + RENEWAL_MS;
-    lease_set_delay(fence, view->record.delay_ms, now_ms);
-    for (; fence->peer_count < fence->needed.count; fence->peer_count++) {
-        fence->peers[fence->peer_count] = (struct fence_peer){
-            .member = fence->needed.items[fence->peer_count], .stamp_ms = now_ms - 1, .willing = 1};
-    }
+    fence->recorded = false;
 }
 
 static void tenure_end(struct fence *fence, enum patroni_fence_end reason, uint64_t at_ms,
@@ -299,24 +295,12 @@ static void tenure_end(struct fence *fence, enum patroni_fence_end reason, uint6
     fence->ending_ms = now_ms;
 }
 
-/* Begins a tenure for a primary that has not come through the hook, or for a record that this
- * member wrote before its host restarted. */
-static void tenure_adopt(struct fence *fence, uint64_t now_ms)
+/* Returns true for a primary that has not come through the hook. A record with this member's name
+ * is no reason for a tenure, because the name may be from a copy of another member's file. */
+static bool is_adoptable(const struct fence *fence, uint64_t now_ms)
 {
-    const enum fence_postgres postgres = recent_postgres(fence, now_ms);
-    const bool current = view_is_current(fence, now_ms);
-
-    if (postgres == FENCE_POSTGRES_PRIMARY && holds_lock(fence) && !fence->view.off &&
-        (current || fence->hook_held)) {
-        tenure_begin(fence, now_ms);
-        return;
-    }
-    /* A standby beside its own lock may be another member, whose file has the wrong name. */
-    if (current && record_is_own(fence) && fence->view.record.tenure > fence->last.tenure &&
-        postgres != FENCE_POSTGRES_UNKNOWN &&
-        !(postgres == FENCE_POSTGRES_STANDBY && holds_lock(fence))) {
-        tenure_begin(fence, now_ms);
-    }
+    return recent_postgres(fence, now_ms) == FENCE_POSTGRES_PRIMARY && holds_lock(fence) &&
+           !fence->view.off && (view_is_current(fence, now_ms) || fence->hook_held);
 }
 
 static void record_compose(struct fence *fence, uint64_t now_ms, struct fence_record *record)
@@ -348,7 +332,7 @@ static bool record_needs_write(const struct fence *fence, const struct fence_rec
         (view->holder != 0 || (stored->owner != 0 && !record_is_own(fence)))) {
         return false;
     }
-    return !record_is_of_tenure(fence) || fence->denied ||
+    return !record_is_of_tenure(fence) || now_ms >= stored->stamp_ms + PATRONI_FENCE_REFRESH_MS ||
            fence->lease_ms + LATE_MS <= lease_from(now_ms, fence->delay_ms) ||
            stored->delay_ms != wanted->delay_ms || stored->early != wanted->early ||
            !set_equal(&stored->listed, &wanted->listed) ||
@@ -373,12 +357,16 @@ static void record_on_change(struct fence *fence, uint64_t now_ms)
 {
     const struct fence_record *record = &fence->view.record;
 
-    if (fence->tenure == 0 || !record_is_own(fence)) {
+    if (!record_is_of_tenure(fence)) {
         return;
+    }
+    if (!fence->recorded) {
+        fence->recorded = true;
+        fence->tick_ms = now_ms;
     }
     fence->needed = record->listed;
     lease_set_delay(fence, record->delay_ms, now_ms);
-    if (record->tenure == fence->tenure && record->stamp_ms <= now_ms) {
+    if (record->stamp_ms <= now_ms) {
         fence->lease_ms = max_u64(fence->lease_ms, lease_from(record->stamp_ms, record->delay_ms));
     }
 }
@@ -414,8 +402,7 @@ static void stop_consider(struct fence *fence, uint64_t now_ms, struct fence_act
     if (fence->view.holder != 0 && !holds_lock(fence)) {
         stop_begin(fence, PATRONI_FENCE_END_SUCCEEDED, now_ms);
     }
-    /* A denied fence is as silent as a dead one, and the other members then wait for the TTL. */
-    if (!fence->denied && is_due(lease_end_ms(fence), now_ms, out)) {
+    if (is_due(lease_end_ms(fence), now_ms, out)) {
         stop_begin(fence, PATRONI_FENCE_END_LEASE, now_ms);
     }
     if (holds_lock(fence) && fence->ending != PATRONI_FENCE_END_SUCCEEDED) {
@@ -560,7 +547,15 @@ uint32_t fence_view_delay_ms(const struct fence_view *view)
 
 uint32_t fence_known_delay_ms(const struct fence *fence)
 {
-    return (uint32_t)max_u64(fence_view_delay_ms(&fence->view), fence->asked.delay_ms);
+    const uint64_t delay_ms = max_u64(fence_view_delay_ms(&fence->view), fence->asked.delay_ms);
+
+    /* A member that has lost the servers during the hook may lose the lock too, so its hook waits
+     * for their return. */
+    if (fence->hook_ms != 0 && fence->contact_ms >= fence->hook_ms &&
+        !view_is_current(fence, fence->stepped_ms)) {
+        return (uint32_t)max_u64(delay_ms, fence->stepped_ms - fence->hook_ms + RECENT_MS);
+    }
+    return (uint32_t)delay_ms;
 }
 
 /* --- rule 5: the early end --- */
@@ -592,7 +587,8 @@ static enum fence_request write_choose(struct fence *fence, uint64_t now_ms,
     if (fence->unreported || (fence->tenure == 0 && remains)) {
         out->report = fence->last;
         out->deletes = fence->tenure == 0 && remains;
-        return FENCE_REPORT;
+        /* The member may have been promoted again while this process did not run. */
+        return fence->postgres_ms >= fence->grace_ms ? FENCE_REPORT : FENCE_IDLE;
     }
     if (fence->tenure == 0) {
         return lock_may_end(fence, now_ms, out) ? FENCE_END_LOCK : FENCE_IDLE;
@@ -641,6 +637,7 @@ void fence_on_view(struct fence *fence, const struct fence_view *view, uint64_t 
     fence->view = *view;
     fence->view_ms = fence->request_ms;
     fence->current_ms = now_ms + FENCE_WATCH_MS + FENCE_MARGIN_MS;
+    fence->contact_ms = fence->current_ms;
     fence->request = FENCE_IDLE;
     fence->outdated = false;
     fence->denied &= fence->tenure != 0;
@@ -675,8 +672,10 @@ void fence_on_store(struct fence *fence, enum fence_result result, uint64_t now_
     if (result == FENCE_DONE && fence->request == FENCE_REPORT) {
         report_on_done(fence, now_ms);
     }
-    if (result == FENCE_DONE && fence->denied) {
-        fence->grace_ms = now_ms;
+    /* A denial shows that the servers respond, and a wrong token must not stop the primary. */
+    if (result == FENCE_DENIED) {
+        fence->lease_ms = max_u64(fence->lease_ms, lease_from(now_ms, fence->delay_ms));
+        fence->contact_ms = 0;
     }
     fence->denied = result == FENCE_DENIED || (fence->denied && result != FENCE_DONE);
     fence->request = FENCE_IDLE;
@@ -715,6 +714,11 @@ void fence_on_postgres(struct fence *fence, enum fence_postgres state)
     fence->postgres_ms = fence->inspect_ms;
     fence->inspect_ms = 0;
     fence->promoting &= state != FENCE_POSTGRES_PRIMARY;
+    /* The member has been promoted again, so nobody may rely on its last stop. */
+    if (state == FENCE_POSTGRES_PRIMARY && fence->postgres_ms > fence->ending_ms &&
+        patroni_fence_end_is_confirmed(fence->last.reason)) {
+        fence->last.reason = PATRONI_FENCE_END_UNKNOWN;
+    }
 }
 
 void fence_on_stopped(struct fence *fence)
@@ -777,8 +781,8 @@ void fence_resume(struct fence *fence, uint64_t now_ms)
 
 static void observe(struct fence *fence, bool tick, uint64_t now_ms, struct fence_actions *out)
 {
-    const bool concerned =
-        fence->tenure != 0 || fence->hook_ms != 0 || holds_lock(fence) || record_is_own(fence);
+    const bool concerned = fence->tenure != 0 || fence->hook_ms != 0 || holds_lock(fence) ||
+                           record_is_own(fence) || fence->unreported;
     const uint64_t news_ms =
         max_u64(max_u64(fence->hook_ms, fence->suspected_ms), fence->ending_ms);
 
@@ -814,8 +818,9 @@ void fence_step(struct fence *fence, uint64_t now_ms, struct fence_actions *out)
     }
     fence->stepped_ms = now_ms;
 
-    if (fence->tenure == 0 && fence->hook_ms == 0 && fence->exit_ms == 0) {
-        tenure_adopt(fence, now_ms);
+    if (fence->tenure == 0 && fence->hook_ms == 0 && fence->exit_ms == 0 &&
+        is_adoptable(fence, now_ms)) {
+        tenure_begin(fence, now_ms);
     }
     owner_step(fence, now_ms, out);
     hook_step(fence, now_ms, out);
@@ -829,7 +834,7 @@ void fence_step(struct fence *fence, uint64_t now_ms, struct fence_actions *out)
         out->message = stopped_message(fence, fence->waiting);
         out->receivers = (struct fence_set){.count = 1, .items = {fence->waiting}};
         fence->waiting = 0;
-    } else if (tick && fence->tenure != 0 && !fence->denied) {
+    } else if (tick && lease_may_ask(fence)) {
         lease_ask(fence, now_ms, out);
     } else if (tick && fence->exit_ms != 0) {
         respond_again(fence, FENCE_LEAVE, out);

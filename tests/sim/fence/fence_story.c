@@ -1,0 +1,250 @@
+/* Plays single incidents in a healthy cluster, and checks how long they take or that they change
+ * nothing. */
+
+#include <inttypes.h>
+
+#include "kv/util/macros.h"
+#include "tests/sim/fence/fence_sim.h"
+
+enum {
+    LONG_MS = 200 * SECOND,
+    /* for the leader race, the round trips and a slow clock */
+    SLACK_MS = 2 * SECOND,
+    /* A fence may need this long to notice that the servers are back. */
+    RECONNECT_MS = FENCE_WATCH_MS + FENCE_STORE_MS + SECOND,
+};
+
+static const enum trouble fence_troubles[] = {
+    FENCE_KILLED,    FENCE_FROZEN, FENCE_RETIRED, WRONG_NAME,
+    WRONG_DIRECTORY, WRONG_KEY,    TOKEN_DENIED,  WRITES_FAIL,
+};
+
+static enum trouble any_fence_trouble(void)
+{
+    return fence_troubles[between(0, ARRAY_COUNT(fence_troubles) - 1)];
+}
+
+static int any_replica(int primary)
+{
+    return (primary + (int)between(1, (uint64_t)world.count - 1)) % world.count;
+}
+
+static uint64_t delay_ms(void)
+{
+    return store_delay_ms(!world.store.forbidden);
+}
+
+/* Requires that another member's hook succeeds by the deadline, and takes at most `held_ms`. */
+static void expect_successor(int primary, uint64_t deadline_ms, uint64_t held_ms, const char *after)
+{
+    while (world.now_ms < deadline_ms && !world.failed) {
+        run_for(STEP_MS);
+        const int holder = world.store.holder;
+
+        if (holder != NOBODY && holder != primary &&
+            world.members[holder].postgres >= POSTGRES_PROMOTING) {
+            const struct history *history = &world.members[holder].history;
+
+            if (history->hook_ended_ms - history->hook_began_ms > held_ms) {
+                fail("the hook holds the promotion for %" PRIu64 " ms after %s",
+                     history->hook_ended_ms - history->hook_began_ms, after);
+            }
+            return;
+        }
+    }
+    fail("no successor is promoted in time after %s", after);
+}
+
+static void expect_no_change(int primary, uint64_t duration_ms, const char *during)
+{
+    for (const uint64_t end_ms = world.now_ms + duration_ms;
+         world.now_ms < end_ms && !world.failed;) {
+        run_for(STEP_MS);
+        if (sole_primary() != primary || world.store.holder != primary) {
+            fail("the primary is disturbed during %s", during);
+        }
+    }
+}
+
+/* Returns the time by which the lock of a host that dies now must have ended. */
+static uint64_t lock_end_ms(void)
+{
+    return world.now_ms + (delay_ms() < long_delay_ms() ? delay_ms() : world.ttl_ms);
+}
+
+static void host_dies(int primary)
+{
+    afflict(primary, HOST_DOWN, LONG_MS);
+    expect_successor(primary, lock_end_ms() + SLACK_MS, SECOND, "a death");
+}
+
+static void host_dies_and_servers_restart(int primary)
+{
+    const uint64_t end_ms = lock_end_ms();
+    const bool early = delay_ms() < long_delay_ms();
+
+    afflict(primary, HOST_DOWN, LONG_MS);
+    run_for(between(0, delay_ms() - SECOND));
+    weather_begin(SERVERS_DOWN, between(SECOND, 8 * SECOND));
+    const uint64_t back_ms = world.weather_ms[SERVERS_DOWN];
+    expect_successor(primary,
+                     max_u64(end_ms, back_ms + (early ? RECONNECT_MS : world.ttl_ms)) + SLACK_MS,
+                     RECONNECT_MS, "a death and a restart of the servers");
+}
+
+static void host_dies_and_fences_restart(int primary)
+{
+    const uint64_t end_ms = lock_end_ms();
+
+    afflict(primary, HOST_DOWN, LONG_MS);
+    run_for(between(0, delay_ms() - SECOND));
+    for (int i = 0; i < world.count; i++) {
+        process_kill(i, false);
+    }
+    expect_successor(primary, end_ms + SLACK_MS + SECOND, SECOND,
+                     "a death and a restart of the fences");
+}
+
+static void host_dies_with_broken_fences(int primary)
+{
+    bool denied = false;
+
+    for (int i = 0; i < world.count; i++) {
+        if (i != primary || chance(30)) {
+            afflict(i, i == primary ? FENCE_KILLED : any_fence_trouble(), LONG_MS);
+            denied |= suffers(i, TOKEN_DENIED);
+        }
+    }
+    expect_no_change(primary, between(0, 10 * SECOND), "a failure of several fences");
+    afflict(primary, HOST_DOWN, LONG_MS);
+    const uint64_t held_ms = (denied ? long_delay_ms() : delay_ms()) + SLACK_MS;
+    expect_successor(primary, world.now_ms + world.ttl_ms + held_ms + SECOND, held_ms,
+                     "a death with broken fences");
+}
+
+static void switchover(int primary)
+{
+    world.store.candidate = any_replica(primary);
+    trace(1, world.store.candidate, "-- is the candidate of a switchover");
+    if (chance(30)) { /* The confirmation can also come through the servers. */
+        cut_link(primary, world.store.candidate, LONG_MS);
+    }
+    expect_successor(primary, world.now_ms + world.loop_ms + 2 * SLACK_MS, 1500, "a switchover");
+}
+
+static void patroni_is_killed(int primary)
+{
+    afflict(primary, chance(50) ? PATRONI_KILLED : PATRONI_FROZEN, LONG_MS);
+    if (chance(50)) { /* Its agent has died too. */
+        cut_link(primary, SERVERS, LONG_MS);
+    }
+    const uint64_t session_ms = world.store.session_ms[primary];
+    expect_no_change(primary, session_ms - world.now_ms - 2 * STEP_MS, "the last session");
+    expect_successor(primary, session_ms + 2 * SLACK_MS, 1500, "the end of Patroni");
+}
+
+/* The replicas hesitate, as they do for a cycle in an asynchronous cluster. */
+static void primary_is_abandoned(int primary)
+{
+    const uint64_t session_ms = world.store.session_ms[primary];
+
+    afflict(primary, chance(50) ? PATRONI_KILLED : PATRONI_FROZEN, LONG_MS);
+    for (int i = 0; i < world.count; i++) {
+        world.members[i].patroni.abstain_ms = session_ms + 10 * SECOND;
+    }
+    run_for(session_ms - world.now_ms + FENCE_PROBE_MS + SLACK_MS);
+    if ((sole_primary() == primary) != world.store.synchronous) {
+        fail("an abandoned primary %s", world.store.synchronous ? "is stopped" : "keeps running");
+    }
+}
+
+static void one_fence_breaks(int primary)
+{
+    const uint64_t duration_ms = between(0, 2 * world.ttl_ms);
+    const int member = chance(50) ? primary : any_member();
+
+    afflict(member, any_fence_trouble(), duration_ms);
+    expect_no_change(primary, duration_ms + world.ttl_ms, "the failure of one fence");
+}
+
+static void servers_are_down(int primary)
+{
+    const uint64_t duration_ms = between(0, 3 * world.ttl_ms);
+
+    if (chance(50)) {
+        afflict(chance(80) ? any_replica(primary) : primary, FENCE_RETIRED, LONG_MS);
+        expect_no_change(primary, 4 * SECOND, "the planned stop of a fence");
+    } else if (chance(50)) {
+        afflict(primary, PATRONI_KILLED, LONG_MS);
+    }
+    weather_begin(SERVERS_DOWN, duration_ms);
+    expect_no_change(primary, duration_ms + 5 * SECOND, "an outage of the servers");
+}
+
+static void cut_in_a_pause(int primary)
+{
+    weather_begin(PAUSED, LONG_MS);
+    run_for(world.loop_ms + SECOND);
+    cut_host(primary, LONG_MS);
+    run_for(2 * world.ttl_ms);
+    if (sole_primary() != primary) {
+        fail("the primary is stopped in a pause");
+    }
+}
+
+/* Only the promises are left to hold the successor back. */
+static void record_is_lost_in_a_cut(int primary)
+{
+    afflict(primary, PATRONI_KILLED, LONG_MS);
+    cut_host(primary, LONG_MS);
+    run_for(100);
+    store_restore(false);
+    store_end_session(primary);
+    expect_successor(primary, world.now_ms + delay_ms() + SLACK_MS, LONG_MS, "a restore");
+    run_for(5 * SECOND);
+}
+
+/* The successor's hook must not outlast its lock, and then succeed. */
+static void successor_is_cut_off(int primary)
+{
+    afflict(primary, HOST_DOWN, LONG_MS);
+    store_end_session(primary);
+    while (!world.failed &&
+           (world.store.holder == NOBODY || world.members[world.store.holder].hook.id == 0)) {
+        run_for(STEP_MS);
+    }
+    const int successor = world.store.holder;
+
+    if (chance(50)) {
+        afflict(successor, FENCE_KILLED, LONG_MS);
+        run_for(SECOND);
+    }
+    cut_host(successor, LONG_MS);
+    run_for(3 * world.ttl_ms);
+}
+
+void story_play(void)
+{
+    static void (*const stories[])(int primary) = {
+        host_dies,
+        host_dies_and_servers_restart,
+        host_dies_and_fences_restart,
+        host_dies_with_broken_fences,
+        switchover,
+        patroni_is_killed,
+        primary_is_abandoned,
+        one_fence_breaks,
+        one_fence_breaks,
+        servers_are_down,
+        cut_in_a_pause,
+        successor_is_cut_off,
+        record_is_lost_in_a_cut,
+    };
+
+    run_for(between(0, world.loop_ms));
+    world.strict = true;
+    if (!world.failed) {
+        stories[between(0, ARRAY_COUNT(stories) - 1)](world.store.holder);
+    }
+    world.strict = false;
+}

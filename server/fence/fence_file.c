@@ -5,6 +5,7 @@
 #include <sys/un.h>
 
 #include "kv/util/ascii.h"
+#include "kv/util/decimal.h"
 #include "server/base/file.h"
 #include "server/base/hcl.h"
 #include "server/base/json.h"
@@ -58,7 +59,9 @@ static const char *read_key(struct slice value, void *out)
 static bool parse_address(const char *text, uint16_t default_port, struct fence_endpoint *out)
 {
     return address_parse(text, default_port, out->host, sizeof(out->host), &out->port) &&
-           ascii_is_name(slice_from_text(out->host), "-._:%");
+           ascii_is_name(slice_from_text(out->host), "-._:%") &&
+           /* A port alone would pass for a host name. */
+           out->host[decimal_span(slice_from_text(out->host))] != '\0';
 }
 
 static const char *read_listen(struct slice value, void *out)

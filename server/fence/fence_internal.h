@@ -69,7 +69,7 @@ struct fence_process {
         enum fence_request request;
         struct fence_keys keys; /* those of the last view */
         bool allowed;           /* The servers allow the short delay. */
-        bool answered;          /* They have said so since this member has held the lock. */
+        bool confirmed;         /* They have said so since this member has held the lock. */
         uint64_t status_ms;
         unsigned status_count;
     } store;
@@ -87,7 +87,7 @@ struct fence_process {
     struct {
         int fds[FENCE_ADDRESSES_MAX];
         uint32_t count;
-        bool running, answered;
+        bool running, reached;
         uint64_t deadline_ms;
         struct fence_http liveness;
         struct fence_endpoint patroni;

@@ -77,8 +77,9 @@ static enum process_kind process_kind(int process, const char *real_path)
         return is_shortage(errno) ? PROCESS_UNKNOWN : PROCESS_OTHER;
     }
     (void)slice_take_field(&stat, ' ');
-    if (!slice_take_prefix(&stat, SLICE_LITERAL("(postgres) ")) &&
-        !slice_take_prefix(&stat, SLICE_LITERAL("(postmaster) "))) {
+    if ((!slice_take_prefix(&stat, SLICE_LITERAL("(postgres) ")) &&
+         !slice_take_prefix(&stat, SLICE_LITERAL("(postmaster) "))) ||
+        memchr(stat.data, ')', stat.size) != NULL) {
         return PROCESS_OTHER;
     }
     const bool in_kernel = slice_starts_with(stat, SLICE_LITERAL("D"));

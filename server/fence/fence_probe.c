@@ -13,7 +13,7 @@ void fence_probe_knock(struct fence_process *process, fence_member member, uint6
     const struct fence_host *host = fence_host_find(process, member);
 
     process->probe.running = true;
-    process->probe.answered = false;
+    process->probe.reached = false;
     process->probe.deadline_ms = now_ms + FENCE_PROBE_MS;
     for (uint32_t i = 0; host != NULL && i < host->address_count; i++) {
         const union resolve_address *address = &host->addresses[i];
@@ -24,12 +24,12 @@ void fence_probe_knock(struct fence_process *process, fence_member member, uint6
                         errno == EINPROGRESS)) {
             process->probe.fds[process->probe.count++] = fd;
         } else if (fd >= 0) {
-            process->probe.answered |= errno == ECONNREFUSED;
+            process->probe.reached |= errno == ECONNREFUSED;
             (void)close(fd);
         }
     }
     /* A host that could not try has no evidence. */
-    process->probe.answered |= process->probe.count == 0;
+    process->probe.reached |= process->probe.count == 0;
 }
 
 void fence_probe_collect(struct fence_process *process, uint64_t now_ms)
@@ -41,12 +41,12 @@ void fence_probe_collect(struct fence_process *process, uint64_t now_ms)
 
         if (poll(&(struct pollfd){.fd = fds[i], .events = POLLOUT}, 1, 0) == 1) {
             (void)getsockopt(fds[i], SOL_SOCKET, SO_ERROR, &error, &(socklen_t){sizeof(error)});
-            process->probe.answered |= error == 0 || error == ECONNREFUSED || error == ECONNRESET;
+            process->probe.reached |= error == 0 || error == ECONNREFUSED || error == ECONNRESET;
             (void)close(fds[i]);
             fds[i] = fds[--process->probe.count];
         }
     }
-    if (!process->probe.running || (!process->probe.answered && process->probe.count > 0 &&
+    if (!process->probe.running || (!process->probe.reached && process->probe.count > 0 &&
                                     now_ms < process->probe.deadline_ms)) {
         return;
     }
@@ -54,8 +54,8 @@ void fence_probe_collect(struct fence_process *process, uint64_t now_ms)
         (void)close(fds[--process->probe.count]);
     }
     process->probe.running = false;
-    fence_on_knock(&process->saved.rules, process->probe.answered);
-    if (process->probe.answered) {
+    fence_on_knock(&process->saved.rules, process->probe.reached);
+    if (process->probe.reached) {
         fence_log(LOG_WARN,
                   "the owner's fence is silent, but its host is not known to be down, so its lock "
                   "lasts for the TTL: member=%s",

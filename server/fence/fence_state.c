@@ -1,5 +1,5 @@
 /* Saves the state for the next process on this host. The file is never synced, because its times
- * mean nothing after a boot. It has two places that are written in turn, so that a process that is
+ * mean nothing after a boot. It has two slots that are written in turn, so that a process that is
  * killed during a write leaves the state on which it has last acted. */
 
 #include <errno.h>
@@ -39,17 +39,17 @@ static uint32_t checksum_of(const struct fence_saved *saved)
                              saved->size - sizeof(saved->checksum));
 }
 
-static off_t place_of(uint64_t sequence)
+static off_t slot_offset(uint64_t sequence)
 {
     return (off_t)(sequence % 2 * sizeof(struct fence_saved));
 }
 
-/* Returns the sequence number of the state in one place, or 0 if it does not apply. */
-static uint64_t load(struct fence_process *process, uint64_t place, uint64_t identity,
+/* Returns the sequence number of the state in one slot, or 0 if it does not apply. */
+static uint64_t load(struct fence_process *process, uint64_t slot, uint64_t identity,
                      uint64_t now_ms)
 {
     struct fence_saved *saved = &process->saved;
-    const ssize_t size = pread(process->state.fd, saved, sizeof(*saved), place_of(place));
+    const ssize_t size = pread(process->state.fd, saved, sizeof(*saved), slot_offset(slot));
 
     return size >= (ssize_t)STATE_BYTES_MIN && saved->size >= STATE_BYTES_MIN &&
                    saved->size <= size && saved->checksum == checksum_of(saved) && identity != 0 &&
@@ -115,7 +115,8 @@ void fence_state_save(struct fence_process *process)
     saved->size = (uint32_t)(STATE_BYTES_MIN + saved->host_count * sizeof(saved->hosts[0]));
     saved->sequence++;
     saved->checksum = checksum_of(saved);
-    const ssize_t size = pwrite(process->state.fd, saved, saved->size, place_of(saved->sequence));
+    const ssize_t size =
+        pwrite(process->state.fd, saved, saved->size, slot_offset(saved->sequence));
 
     if (size == saved->size) {
         process->state.failed = false;

@@ -11,7 +11,7 @@ enum {
     RELOAD_MS = 1000, /* between two reads of the file because of a denial */
     STATUS_MS_MIN = 1000,
     STATUS_MS_MAX = 10000,
-    STATUS_QUICK_COUNT = 10, /* requests without an answer before the interval grows */
+    STATUS_QUICK_COUNT = 10, /* requests without a result before the interval grows */
 };
 
 static void log_result(struct fence_process *process, enum fence_result result, int status)
@@ -39,8 +39,8 @@ static void report_view(struct fence_process *process, uint64_t now_ms)
 {
     struct fence_keys *keys = &process->store.keys;
 
-    process->store.answered &= keys->view.holder == process->saved.rules.self;
-    if (!process->store.answered && keys->view.record_index != 0) {
+    process->store.confirmed &= keys->view.holder == process->saved.rules.self;
+    if (!process->store.confirmed && keys->view.record_index != 0) {
         process->store.allowed = keys->view.record.early;
     }
     if (process->store.allowed) {
@@ -117,7 +117,7 @@ static void on_status(struct fence_http *http, int status)
     if (permission == TRISTATE_UNCLEAR) {
         return;
     }
-    if (!allowed && (process->store.allowed || !process->store.answered)) {
+    if (!allowed && (process->store.allowed || !process->store.confirmed)) {
         fence_log(LOG_WARN, "the long delay applies, because a server sets allow_early_failover "
                             "to false");
     }
@@ -126,7 +126,7 @@ static void on_status(struct fence_http *http, int status)
         fence_http_list(&process->store.http, &process->file, 0);
     }
     process->store.allowed = allowed;
-    process->store.answered = true;
+    process->store.confirmed = true;
     process->store.status_ms = fence_now_ms() + STATUS_MS_MAX;
 }
 

@@ -1,8 +1,10 @@
 /* The fence's side of the hook: it finds a running hook, and tells it the delay and the verdict. */
 
 #include <errno.h>
+#include <inttypes.h>
 #include <unistd.h>
 
+#include "server/base/duration.h"
 #include "server/fence/fence_internal.h"
 
 bool fence_verdict_look(struct fence_process *process)
@@ -45,8 +47,8 @@ void fence_verdict_tell(struct fence_process *process, enum fence_verdict verdic
     process->hook.told_ms = note.delay_ms;
     process->hook.decided = verdict != FENCE_WAIT;
     if (verdict == FENCE_PROMOTE) {
-        fence_log(LOG_INFO, "held the promotion for %.2f s",
-                  (double)(now_ms - process->hook.found_ms) / 1e3);
+        fence_log(LOG_INFO, "held the promotion: ms=%" PRIu64,
+                  duration_since_ms(process->hook.found_ms, now_ms));
     } else if (verdict == FENCE_REFUSE) {
         fence_log(LOG_WARN,
                   "refused the promotion, because another member holds the lock: member=%s",
@@ -77,7 +79,7 @@ bool fence_verdict_open(struct fence_process *process, struct errmsg *err)
         return true;
     }
     if (errno != EADDRINUSE) {
-        return errmsg_set_errno(err, false, "cannot create a Unix socket");
+        return errmsg_fail(err, "cannot create a Unix socket: %s", strerror(errno));
     }
     const int fd = fence_link_connect(&process->hook.links.fence);
 

@@ -20,12 +20,20 @@ static void on_timer(uv_timer_t *timer)
     struct fence_process *process = timer->data;
     const uint64_t now_ms = fence_now_ms();
 
-    if (process->hook.fd >= 0 || now_ms >= process->hook.look_ms + FENCE_TICK_MS) {
+    if (!process->hook.awaits_call) {
         (void)fence_verdict_look(process); /* The next tick tries again. */
     }
     fence_probe_collect(process, now_ms);
     fence_stop_collect(process, now_ms);
     fence_advance(process);
+}
+
+/* If the process dies before it has saved any other step, the event has merely been lost. */
+static bool has_effect(const struct fence_actions *actions)
+{
+    return actions->message.kind != FENCE_NOTHING || actions->request != FENCE_IDLE ||
+           actions->stop != PATRONI_FENCE_END_UNKNOWN || actions->verdict != FENCE_WAIT ||
+           actions->exit;
 }
 
 void fence_advance(struct fence_process *process)
@@ -34,7 +42,9 @@ void fence_advance(struct fence_process *process)
     struct fence_actions actions;
 
     fence_step(&process->saved.rules, now_ms, &actions);
-    fence_state_save(process);
+    if (has_effect(&actions)) {
+        fence_state_save(process);
+    }
     uv_update_time(process->loop);
     if (actions.stop != PATRONI_FENCE_END_UNKNOWN) {
         fence_stop_begin(process, actions.stop, now_ms);

@@ -2,23 +2,45 @@
 
 #include "server/fence/fence_datagram.h"
 
+#include <openssl/core_names.h>
 #include <openssl/crypto.h>
-#include <openssl/hmac.h>
+#include <openssl/evp.h>
 
 #define DATAGRAM_START SLICE_LITERAL("PCFN\x01")
 
 enum { SIGNATURE_BYTES = 32, CONTENT_BYTES = FENCE_DATAGRAM_BYTES - SIGNATURE_BYTES };
 
+/* Looking up the algorithms costs more than a signature, so one context serves all calls. */
+static EVP_MAC_CTX *shared_context(void)
+{
+    static EVP_MAC_CTX *context;
+
+    if (context == NULL) {
+        EVP_MAC *mac = EVP_MAC_fetch(NULL, "HMAC", NULL);
+        char digest[] = "SHA256";
+        const OSSL_PARAM parameters[] = {
+            OSSL_PARAM_utf8_string(OSSL_MAC_PARAM_DIGEST, digest, sizeof(digest) - 1),
+            OSSL_PARAM_END};
+
+        context = mac != NULL ? EVP_MAC_CTX_new(mac) : NULL;
+        if (context != NULL && EVP_MAC_CTX_set_params(context, parameters) != 1) {
+            EVP_MAC_CTX_free(context);
+            context = NULL;
+        }
+        EVP_MAC_free(mac);
+    }
+    return context;
+}
+
 /* Returns false if memory runs out. */
 static bool sign(const struct fence_file *file, const char *content, uint8_t out[SIGNATURE_BYTES])
 {
-    uint8_t input[CONTENT_BYTES + sizeof(file->prefix)];
-    const size_t prefix_size = strlen(file->prefix);
+    EVP_MAC_CTX *context = shared_context();
 
-    memcpy(input, content, CONTENT_BYTES);
-    memcpy(input + CONTENT_BYTES, file->prefix, prefix_size);
-    return HMAC(EVP_sha256(), file->key, FENCE_KEY_BYTES, input, CONTENT_BYTES + prefix_size, out,
-                NULL) != NULL;
+    return context != NULL && EVP_MAC_init(context, file->key, FENCE_KEY_BYTES, NULL) == 1 &&
+           EVP_MAC_update(context, (const uint8_t *)content, CONTENT_BYTES) == 1 &&
+           EVP_MAC_update(context, (const uint8_t *)file->prefix, strlen(file->prefix)) == 1 &&
+           EVP_MAC_final(context, out, &(size_t){0}, SIGNATURE_BYTES) == 1;
 }
 
 void fence_datagram_encode(const struct fence_file *file, const struct fence_message *message,

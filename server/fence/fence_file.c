@@ -66,13 +66,12 @@ static bool parse_address(const char *text, uint16_t default_port, struct fence_
 
 static const char *read_listen(struct slice value, void *out)
 {
-    char text[FENCE_NAME_BYTES + sizeof("0.0.0.0")] = "0.0.0.0";
-    /* Patroni takes "*:8008" and ":8008" for every IPv4 address. */
+    char text[FENCE_NAME_BYTES + sizeof("[::]")] = "[::]";
+    /* Patroni takes "*:8008" and ":8008" for every address of both families. */
     const bool any = slice_take_prefix(&value, SLICE_LITERAL("*")) ||
-                     (value.data[0] == ':' && memrchr(value.data, ':', value.size) == value.data);
+                     memrchr(value.data, ':', value.size) == value.data;
 
     return slice_copy_text(value, text + (any ? strlen(text) : 0), FENCE_NAME_BYTES) &&
-                   (!any || value.size == 0 || value.data[0] == ':') &&
                    parse_address(text, REST_PORT, out)
                ? NULL
                : "must be Patroni's restapi.listen, as in \"0.0.0.0:8008\" or \"[::]:8008\"";

@@ -16,6 +16,7 @@
 
 enum {
     POLL_MS = 5,
+    READ_MS = 250,
     /* A fence that runs has spoken after this time, even if it has missed the hook's call. */
     PATIENCE_MS = FENCE_TICK_MS + 200,
 };
@@ -24,6 +25,8 @@ struct hook {
     struct fence_links links;
     int listener, connection; /* or -1 */
     uint64_t began_ms, read_ms;
+    uint64_t patience_ms;  /* Until then, only the fence may allow the promotion. */
+    uint64_t confirmed_ms; /* the end of the last read that showed this member's lock or a denial */
     uint32_t fallback_ms, learned_ms;
     bool told; /* A fence has named a delay. */
     enum fence_verdict verdict;
@@ -55,7 +58,7 @@ static void listen_and_call(struct hook *hook)
     const int fd = fence_link_connect(&hook->links.fence);
 
     if (fd >= 0) {
-        hook->read_ms = hook->began_ms + PATIENCE_MS;
+        hook->patience_ms = hook->began_ms + PATIENCE_MS;
         (void)close(fd);
     } else {
         hook_log(LOG_WARN, "no fence is running for this file and user");
@@ -85,38 +88,52 @@ static void hear_fence(struct hook *hook)
     }
 }
 
-static void on_keys(struct fence_http *http, int status)
+static void consider_view(struct hook *hook, uint64_t now_ms)
 {
-    struct hook *hook = CONTAINER_OF(http, struct hook, http);
     const struct fence_view *view = &hook->keys.view;
     const fence_member self = fence_member_of(slice_from_text(hook->file.member));
+    const char *owner = fence_keys_name(&hook->keys, view->record.owner);
 
-    hook->read_ms = fence_now_ms() + FENCE_TICK_MS;
-    if (fence_http_keys(http, status, &hook->file, &hook->keys) != FENCE_DONE) {
-        if (!hook->complained) {
-            hook_log(LOG_WARN, "cannot read the cluster's keys: %s", http->problem.text);
-        }
-        hook->complained = true;
-        return;
-    }
-    if (view->record.early) {
-        fence_keys_allow_early(&hook->keys);
-    }
-    fence_keys_compare_database(&hook->keys, hook->database.system_id);
+    hook->confirmed_ms = view->holder == self ? now_ms : 0;
     hook->learned_ms = (uint32_t)max_u64(
         hook->learned_ms, view->record_index != 0 ? fence_view_delay_ms(view) : view->delay_ms);
     if (fence_view_refuses(view, self, &hook->held)) {
         decide(hook, FENCE_REFUSE, "this member has lost the lock");
+    } else if (now_ms < hook->patience_ms) {
+        return;
     } else if (view->holder == self && view->off) {
         decide(hook, FENCE_PROMOTE, hook->keys.off_reason);
     } else if (view->holder == self && view->record_index == 0 && !hook->told) {
         decide(hook, FENCE_PROMOTE, "no member owns the record");
     } else if (!hook->explained) {
-        const char *owner = fence_keys_name(&hook->keys, view->record.owner);
-
         hook->explained = true;
         hook_log(LOG_INFO, "waiting until the former primary has stopped: member=%s delay=%gs",
                  owner != NULL ? owner : "unknown", hook->learned_ms / 1e3);
+    }
+}
+
+static void on_keys(struct fence_http *http, int status)
+{
+    struct hook *hook = CONTAINER_OF(http, struct hook, http);
+    const enum fence_result result = fence_http_keys(http, status, &hook->file, &hook->keys);
+    const uint64_t now_ms = fence_now_ms();
+
+    hook->read_ms = now_ms + READ_MS;
+    if (result == FENCE_DONE) {
+        if (hook->keys.view.record.early) {
+            fence_keys_allow_early(&hook->keys);
+        }
+        fence_keys_compare_database(&hook->keys, hook->database.system_id);
+        consider_view(hook, now_ms);
+        return;
+    }
+    if (result == FENCE_DENIED) {
+        hook->confirmed_ms = now_ms;
+    }
+    if (!hook->complained) {
+        hook->complained = true;
+        hook_log(LOG_WARN, "waiting, because the cluster's keys cannot be read: %s",
+                 http->problem.text);
     }
 }
 
@@ -148,8 +165,11 @@ static void advance(struct hook *hook, uv_loop_t *loop)
         (void)uv_run(loop, UV_RUN_NOWAIT);
     }
     const uint32_t delay_ms = hook->learned_ms != 0 ? hook->learned_ms : hook->fallback_ms;
+    const uint64_t now_ms = fence_now_ms();
 
-    if (fence_now_ms() >= hook->began_ms + delay_ms + FENCE_MARGIN_MS) {
+    /* A member that is cut off in the hook can lose its lock to a third one. */
+    if (now_ms >= hook->began_ms + delay_ms + FENCE_MARGIN_MS &&
+        (!hook->held || now_ms <= hook->confirmed_ms + FENCE_STORE_MS)) {
         decide(hook, FENCE_PROMOTE, "the delay has passed without a verdict of the fence");
     }
 }

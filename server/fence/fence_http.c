@@ -185,7 +185,8 @@ static void put_request(struct fence_http *http, struct slice path, const struct
     struct buffer *out = &http->request;
 
     buffer_clear(out);
-    buffer_printf(out, "%s %.*s HTTP/1.1\r\nUser-Agent: proconsul-fence\r\n",
+    /* The servers give this User-Agent the priority of Patroni's own requests. */
+    buffer_printf(out, "%s %.*s HTTP/1.1\r\nUser-Agent: Patroni/fence\r\n",
                   body != NULL ? "PUT" : "GET", (int)path.size, path.data);
     if (endpoint->port == 0) {
         buffer_append_text(out, "Host: localhost\r\n");

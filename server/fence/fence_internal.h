@@ -109,7 +109,8 @@ struct fence_process {
         int fd;       /* the connection to the hook, or -1 */
         bool decided; /* That hook has its verdict. */
         uint32_t told_ms;
-        uint64_t found_ms, look_ms;
+        uint64_t found_ms;
+        bool awaits_call; /* No hook is running, and the next one can call this fence. */
     } hook;
 
     /* What the log has last said about each subject. */
@@ -120,7 +121,7 @@ struct fence_process {
 
 /* --- fence.c --- */
 
-/* Runs the rules, saves the state, and does what they ask for. Call it after each event. */
+/* Runs the rules, and does what they ask for. Call it after each event. */
 void fence_advance(struct fence_process *process);
 /* Reads the token, the key and the certificates again. */
 void fence_reload(struct fence_process *process, bool requested);

@@ -63,6 +63,7 @@ static void receive(struct fence_process *process, int fd, struct msghdr *header
     if (response.kind == FENCE_NOTHING) {
         return;
     }
+    fence_state_save(process);
     fence_datagram_encode(&process->file, &response, out);
     *header->msg_iov = (struct iovec){out->data, out->size};
     keep_local_address(header);
@@ -116,8 +117,14 @@ static int open_socket(int family)
 /* Returns NULL, or why it has failed. */
 static const char *bind_to(struct fence_process *process, const union resolve_address *address)
 {
-    const int fd = open_socket(address->any.sa_family);
+    const union resolve_address any = {
+        .v4 = {.sin_family = AF_INET, .sin_port = address->v4.sin_port}};
+    int fd = open_socket(address->any.sa_family);
 
+    if (fd < 0 && errno == EAFNOSUPPORT && strcmp(process->file.listen.host, "::") == 0) {
+        address = &any; /* The kernel has no IPv6. */
+        fd = open_socket(AF_INET);
+    }
     if (fd >= 0 && bind(fd, &address->any, resolve_address_size(address)) != 0) {
         const int error = errno;
 

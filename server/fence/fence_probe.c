@@ -67,6 +67,10 @@ static void on_liveness(struct fence_http *http, int status)
 {
     struct fence_process *process = CONTAINER_OF(http, struct fence_process, probe.liveness);
 
+    if ((status == UV_EADDRNOTAVAIL || status == UV_EAFNOSUPPORT || status == UV_ENETUNREACH) &&
+        strcmp(process->file.listen.host, "::") == 0) {
+        (void)snprintf(process->probe.patroni.host, FENCE_NAME_BYTES, "127.0.0.1"); /* no IPv6 */
+    }
     /* A Patroni that demands a client's certificate fails the handshake, but is alive. */
     fence_on_liveness(&process->saved.rules,
                       status != UV_ECONNREFUSED && status != UV_ETIMEDOUT && status != 503);

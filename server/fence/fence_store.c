@@ -22,8 +22,8 @@ static void log_result(struct fence_process *process, enum fence_result result, 
 
     if (result == FENCE_DENIED) {
         fence_log_change(said, LOG_ERROR,
-                         "the token is denied, so this member is not fenced. Put Patroni's token "
-                         "into %s: %s",
+                         "the token is denied, so the fence cannot keep or follow the record. Put "
+                         "Patroni's token into %s: %s",
                          process->path, problem);
     } else if (result == FENCE_FAILED && status == 409) {
         fence_log(LOG_DEBUG, "the keys have changed before a write: %s", problem);

@@ -10,21 +10,23 @@
 bool fence_verdict_look(struct fence_process *process)
 {
     struct fence *rules = &process->saved.rules;
+    const uint64_t now_ms = fence_now_ms();
     struct fence_note ignored;
 
-    process->hook.look_ms = fence_now_ms();
+    process->hook.awaits_call = false;
     if (process->hook.fd >= 0) {
         if (fence_link_receive(process->hook.fd, &ignored) >= 0) {
             return true;
         }
         (void)close(process->hook.fd);
         if (!process->hook.decided) {
-            fence_on_hook(rules, false, process->hook.look_ms);
+            fence_on_hook(rules, false, now_ms);
             fence_log(LOG_WARN, "the hook has ended without a verdict after %.2f s",
-                      (double)(process->hook.look_ms - process->hook.found_ms) / 1e3);
+                      (double)(now_ms - process->hook.found_ms) / 1e3);
         }
     }
     if ((process->hook.fd = fence_link_connect(&process->hook.links.hook)) < 0) {
+        process->hook.awaits_call = errno == ECONNREFUSED && process->hook.own.fd >= 0;
         return errno == ECONNREFUSED;
     }
     process->hook.decided = false;
@@ -65,14 +67,14 @@ static void on_call(uv_poll_t *poll, int status, int events)
     (void)events;
     if (fd >= 0) {
         (void)close(fd);
-        (void)fence_verdict_look(process); /* The next tick tries again. */
-        fence_advance(process);
     }
+    (void)fence_verdict_look(process); /* The next tick tries again. */
+    fence_advance(process);
 }
 
 bool fence_verdict_open(struct fence_process *process, struct errmsg *err)
 {
-    process->hook.fd = -1;
+    process->hook.fd = process->hook.own.fd = -1;
     process->hook.links = fence_links_of(process->path);
     if (fence_socket_open(process, &process->hook.own,
                           fence_link_listen(&process->hook.links.fence), on_call)) {

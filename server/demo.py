@@ -1,10 +1,11 @@
-"""Shows a switchover and a failover of a real Patroni cluster on this machine.
+"""Shows a switchover and a fenced failover of a real Patroni cluster on this machine.
 
 `sh server/run.sh --demo` starts the five servers and then this program, which adds three database
 hosts and an application host. A "host" is a loopback address with its own client agent. The program
 runs until it gets SIGTERM, and then stops everything that it has started.
 """
 import argparse
+import base64
 import contextlib
 import ctypes
 import json
@@ -14,6 +15,7 @@ import pwd
 import queue
 import secrets
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -56,6 +58,7 @@ operator = "read"
 ANONYMOUS_ACCESSOR = "00000000-0000-0000-0000-000000000002"
 PASSWORD = secrets.token_hex(16)  # of PostgreSQL's users
 API_LOGIN = {"username": "patroni", "password": secrets.token_hex(16)}
+FENCE_KEY = base64.b64encode(secrets.token_bytes(32)).decode()
 TIMEOUT_S = 120
 STOPPED_STATUSES = (0, -signal.SIGINT, -signal.SIGTERM, -signal.SIGKILL)
 PR_SET_CHILD_SUBREAPER = 36  # from <linux/prctl.h>
@@ -149,11 +152,24 @@ class Host:
 
 
 class DatabaseHost(Host):
-    """A host that also runs Patroni and PostgreSQL."""
+    """A host that also runs Patroni, PostgreSQL and the fence."""
+
+    def fence_config(self) -> dict[str, str]:
+        return {
+            "prefix": "service/patroni",
+            "member": self.name,
+            "data_dir": str(self.directory / "data"),
+            "listen": f"{self.address}:{PATRONI_PORT}",
+            "key": FENCE_KEY,
+            "token": self.options.token,
+            "http_addr": f"{self.address}:8500",
+        }
 
     def patroni_config(self):
         rest_api = f"{self.address}:{PATRONI_PORT}"
         database = f"{self.address}:{POSTGRES_PORT}"
+        delay_s = TTL_S - RECOMMENDED["loop_wait"]
+        hook = [self.options.copy, "fence", "hook", f"-delay={delay_s}s"]
         return {
             "scope": "patroni",
             "name": self.name,
@@ -182,6 +198,7 @@ class DatabaseHost(Host):
                 "bin_dir": self.options.postgres,
                 "data_dir": str(self.directory / "data"),
                 "pgpass": str(self.directory / "pgpass"),
+                "pre_promote": shlex.join([*hook, str(self.directory / "fence.conf")]),
                 "use_pg_rewind": True,
                 "basebackup": ["no-sync", {"checkpoint": "fast"}],
                 "authentication": {
@@ -203,28 +220,26 @@ class DatabaseHost(Host):
         check = {"http": f"http://{self.address}:{PATRONI_PORT}/replica", "interval": "1s"}
         service = {"name": "db-replica", "port": POSTGRES_PORT, "check": check}
         self.start_agent([service | {"meta": {"patroni-readers": "stale"}}])
-        path = self.directory / "patroni.yml"
+        path, fence = self.directory / "patroni.yml", self.directory / "fence.conf"
+        path.write_text(yaml.safe_dump(self.patroni_config()))
+        write_private(fence, json.dumps(self.fence_config()))
         owner = {}
-        if not path.exists():
-            path.write_text(yaml.safe_dump(self.patroni_config()))
         if os.geteuid() == 0:
             # PostgreSQL refuses to run as root. The user postgres could change installed clusters.
             user = pwd.getpwnam("nobody")
-            os.chown(self.directory, user.pw_uid, user.pw_gid)
+            for owned in fence, self.directory:
+                os.chown(owned, user.pw_uid, user.pw_gid)
             owner = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
+        self.spawn("fence", [self.options.copy, "fence", fence], cwd=self.directory, **owner)
         self.spawn("patroni", ["patroni", path], cwd=self.directory, **owner)
 
-    def kill(self):
-        """Sends SIGKILL to the agent, Patroni and PostgreSQL."""
-        data = str(self.directory / "data")
-        while self.processes:
-            _, process = self.processes.popitem()
-            process.kill()
-            process.wait()
-        for child in psutil.Process().children():
-            with contextlib.suppress(psutil.NoSuchProcess):
-                if data in child.cmdline():
-                    send_signal([child, *child.children()], signal.SIGKILL)
+    def kill_patroni(self) -> None:
+        process = self.processes.pop(self.log_of("patroni"))
+        process.kill()
+        process.wait()
+
+    def was_fenced(self) -> bool:
+        return "stopping PostgreSQL" in self.log_of("fence").read_text(errors="replace")
 
     def query(self, statement):
         """Returns the first column of the result."""
@@ -311,6 +326,11 @@ class Demo:
             return None
         return record.get("sync_standby")
 
+    def is_fenced(self) -> bool:
+        """Returns whether the primary's fence has heard from both others."""
+        record = get_json(self.app.address, 8500, "/v1/kv/service/patroni/fence?raw")
+        return record["member"] == self.primary.name and len(record["listed"]) == 2
+
     def report_move(self):
         """Waits until the writer has moved to another primary, and looks for its rows there."""
         self.wait_for("a commit on a new primary", self.writer.moves.qsize)
@@ -370,12 +390,20 @@ class Demo:
         show(f"{self.dig} {PRIMARY_NAME}")
 
     def fail_over(self):
-        """Returns the host that was killed."""
+        """Returns the host whose Patroni was killed."""
         self.wait_for("the replicas", self.synchronous_standby)
+        self.wait_for("the fences", self.is_fenced)
         victim = self.primary
-        print(f"\n3. Killing every process of {victim.name}. Its lock expires within {TTL_S} s.")
-        victim.kill()
+        print(
+            f"\n3. Killing the Patroni of {victim.name}. PostgreSQL keeps committing, "
+            f"and the lock expires within {TTL_S} s."
+        )
+        victim.kill_patroni()
         self.report_move()
+        self.wait_for("the fence to stop PostgreSQL", victim.was_fenced)
+        print(
+            f"   The fence has stopped PostgreSQL on {victim.name}, so there is only one primary."
+        )
         show(f"{self.dig} {PRIMARY_NAME}")
         return victim
 
@@ -384,8 +412,8 @@ class Demo:
         show(self.proconsul("explain patroni"))
 
     def rejoin(self, member):
-        print(f"\n5. Starting {member.name} again, as a replica.")
-        member.start()
+        print(f"\n5. Starting the Patroni of {member.name} again, which makes it a replica.")
+        member.restarts[member.log_of("patroni")]()
         self.wait_for(f"{member.name} to rejoin", self.synchronous_standby)
         show(f"{self.dig} {REPLICA_NAME} SRV")
 
@@ -516,6 +544,8 @@ def main():
     with tempfile.TemporaryDirectory(prefix="proconsul-demo-") as directory, supervised_processes():
         os.chmod(directory, 0o755)
         os.environ["HOME"] = directory
+        options.copy = shutil.copy(options.binary, directory)  # for the fences and their hooks
+        os.chmod(options.copy, 0o755)
         demo = Demo(options, pathlib.Path(directory))
         demo.start()
         demo.switch_over()

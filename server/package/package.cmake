@@ -22,7 +22,8 @@ endfunction()
 set(program "${CMAKE_CROSSCOMPILING_EMULATOR} \"${CMAKE_BINARY_DIR}/proconsul\"")
 set(completions ${CMAKE_INSTALL_DATADIR}/bash-completion/completions)
 install(TARGETS proconsul RUNTIME DESTINATION ${CMAKE_INSTALL_BINDIR})
-install(FILES ${here}/proconsul.service ${here}/proconsul.socket DESTINATION lib/systemd/system)
+install(FILES ${here}/proconsul.service ${here}/proconsul.socket ${here}/proconsul-fence@.service
+  DESTINATION lib/systemd/system)
 install(FILES ${here}/patroni-instance.conf DESTINATION lib/systemd/system/patroni@.service.d RENAME proconsul.conf)
 install_output(${CMAKE_INSTALL_MANDIR}/man1/proconsul.1.gz "${program} manual")
 install_output(${completions}/proconsul "${program} completion bash")
@@ -44,7 +45,7 @@ install(CODE "execute_process(RESULT_VARIABLE failed COMMAND /usr/bin/python3 -B
   endif()" ${debian})
 install(DIRECTORY ${here}/ansible DESTINATION ${CMAKE_INSTALL_DATADIR}/proconsul ${debian} PATTERN __pycache__ EXCLUDE)
 set(erase ${here}/ansible/roles/proconsul/files/erase.sh)
-install(PROGRAMS ${erase} DESTINATION ${CMAKE_INSTALL_DATADIR}/proconsul ${debian})
+install(PROGRAMS ${erase} ${here}/check-hook.sh DESTINATION ${CMAKE_INSTALL_DATADIR}/proconsul ${debian})
 install_output(${CMAKE_INSTALL_DOCDIR}/changelog.gz "cat \"${here}/changelog\"" ${debian})
 
 function(install_alias directory name target)

@@ -52,11 +52,18 @@ getent passwd consul >/dev/null ||
 if [ "$1" -eq 1 ]; then
     echo "Edit /etc/proconsul.d/proconsul.hcl, then enable and start proconsul.service."
 else
+    [ ! -d /run/systemd/system ] || systemctl try-restart 'proconsul-fence@*.service' || true
     echo "A running agent keeps its version. Read /usr/share/doc/proconsul/docs/reference/changes.md,"
     echo "which says whether there is a way back; then restart proconsul.service."
 fi
 
 %preun
+if [ "$1" -eq 0 ]; then
+    /usr/share/proconsul/check-hook.sh || exit 1
+elif ! /usr/bin/proconsul fence -h >/dev/null 2>&1; then
+    # The other version is already installed.
+    /usr/share/proconsul/check-hook.sh || echo "WARNING: This version lacks the fence." >&2
+fi
 if [ "$1" -eq 0 ] && [ -d /run/systemd/system ]; then
     systemctl --no-reload disable --now proconsul.socket proconsul.service || true
 fi

@@ -127,7 +127,8 @@ package() {
         -D "proconsul_files $build/files" server/package/proconsul.spec
     cp "$build"/packages/*.deb "$build"/rpm/RPMS/*/*.rpm "$out"
     pack --transform "s|.*/|$name/|" -C "$build/files/usr" bin/proconsul share/doc/proconsul/copyright \
-        lib/systemd/system/proconsul.service lib/systemd/system/proconsul.socket |
+        lib/systemd/system/proconsul.service lib/systemd/system/proconsul.socket \
+        lib/systemd/system/proconsul-fence@.service |
         gzip -9n >"$out/$name-linux-$1.tar.gz"
 }
 

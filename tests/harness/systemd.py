@@ -117,6 +117,7 @@ class Systemd:
         files["service.d/log.conf"] = "[Service]\nStandardOutput=append:%s\n" % self._log_pattern
         files["proconsul.service.d/ends.conf"] = RECORD_ENDS
         files["proconsul.service.d/asan.conf"] = NO_LEAK_CHECK
+        files["proconsul-fence@.service.d/asan.conf"] = NO_LEAK_CHECK
         for name, text in files.items():
             (units / name).parent.mkdir(parents=True, exist_ok=True)
             (units / name).write_text(text)

@@ -17,9 +17,11 @@ from harness.topics.ansible import (
     changed_hosts,
 )
 from harness.topics.guides import POOLED_PRIMARY, guide
-from harness.topics.releases import each_release
+from harness.topics.releases import each_release, program_of
 
 pytestmark = pytest.mark.deep
+
+FENCE, FENCE_FILE = "proconsul-fence@patroni", "/etc/patroni/fence-patroni.conf"
 
 
 def test_the_role_passes_ansible_lint(tmp_path):
@@ -45,15 +47,20 @@ def test_three_commands_give_eleven_empty_hosts_their_agents():
             assert (host.config_dir / "host.hcl").stat().st_mode & 0o777 == 0o600
 
 
+def pack_former(site, program):
+    """Writes former.deb, which has another program and counts as older."""
+    site.app.run(
+        f"""dpkg-deb -R proconsul_*.deb former
+        install -s {site.program(program)} former/usr/bin/proconsul
+        sed -i 's/^Version: .*/Version: 1.3.0/' former/DEBIAN/control
+        dpkg-deb -Znone -b former {site.site.dir}/former.deb"""
+    )
+
+
 @each_release
 def test_upgrade_a_site_of_an_earlier_release(release):
     with ManagedSite() as site:
-        site.app.run(
-            f"""dpkg-deb -R proconsul_*.deb former
-            install -s {site.program(release.program())} former/usr/bin/proconsul
-            sed -i 's/^Version: .*/&~former/' former/DEBIAN/control
-            dpkg-deb -Znone -b former {site.site.dir}/former.deb"""
-        )
+        pack_former(site, release.program())
         for host in site.running:
             host.run("dpkg -i %s/former.deb" % site.site.dir)
         site.create(CREATE)
@@ -114,7 +121,9 @@ def test_add_a_second_cluster(site):
 def test_rotate_the_tokens(site):
     with site.writing() as primary:
         before, old = site.starts(), (primary.config_dir / "host.hcl").read_text()
+        fences = {host: host.started(FENCE) for host in site.of("db")}
         site.command("rotate tokens")
+        site.command("rotate fence-key")
         assert "changed: /etc/proconsul.d/host.hcl" in site.play("--check" + FILES_ONLY)
         assert (primary.config_dir / "host.hcl").read_text() == old
         site.play("-e proconsul_package=")
@@ -123,6 +132,38 @@ def test_rotate_the_tokens(site):
         token = re.search('"(site:.*)"', old)[1]
         assert "ACL not found" in primary.attempt("proconsul catalog nodes", token).stderr
         assert site.starts() == before
+        assert {host: host.started(FENCE) for host in fences} == fences
+    # The new primary's fence writes the record with its new token, and the others have the new key.
+    new = site.switch_over()
+    site.wait_fenced()
+    assert site.app.api("/v1/kv/service/patroni/fence?raw")["member"] == new.name
+    assert new.run("cat " + FENCE_FILE).endswith(
+        (site.files(new) / "fence-patroni.conf").read_text()
+    )
+
+
+def test_the_units_fence_stops_a_primary_whose_patroni_is_frozen(site):
+    old = site.wait_primary()
+    site.wait_standby()
+    site.wait_fenced()
+    signal = "systemctl kill --kill-who=main --signal=%s patroni"
+    old.run(signal % "STOP")
+    wait_for("the stop", lambda: "stopping PostgreSQL" in old.host.unit_log(FENCE), 90)
+    wait_for("the end of PostgreSQL", lambda: not old.sql("SELECT 1"), 20)
+    old.run("test -e /var/lib/postgresql/patroni/standby.signal; " + signal % "CONT")
+    site.wait_successor(old)
+
+
+def test_the_package_restarts_the_fence_and_is_not_removed_before_it(site):
+    with site.writing() as primary:
+        for host in site.of("db"):
+            started = host.started(FENCE)
+            host.run("dpkg -i /var/cache/proconsul.deb")
+            assert host.started(FENCE) > started
+        done = primary.attempt("dpkg -r proconsul")
+        assert done.returncode != 0 and FENCE_FILE in done.stderr
+        site.wait_fenced()
+        site.play(AGENT_ONLY)
 
 
 def test_a_run_stops_at_the_first_failure(site):
@@ -209,3 +250,38 @@ def test_a_new_gossip_key_shuts_out_a_removed_host(site):
         wait_for("a refusal", lambda: removed.log().count("No installed keys") > refusals, 60)
         assert removed.keyring() == [old]
         assert is_shut_out()
+
+
+def test_a_return_to_a_release_without_the_fence_leaves_no_hook():
+    with ManagedSite() as site:
+        site.describe()
+        site.write("local/servers.hcl", SERVERS + "feature_level_max = 10\n")
+        # That release rejects the settings for the databases' certificates, and this one.
+        description = (site.path / "description.hcl").read_text().replace('"required"', '"off"')
+        description = description.replace("authenticate_first = true", "authenticate_first = false")
+        for host in site.of("db"):
+            service = guide("applications", "db-replica.hcl").replace("https:", "http:")
+            site.write("local/hosts/%s.hcl" % host.name, service)
+        site.write("description.hcl", description)
+        site.write("local/patroni/patroni.hcl", 'postgresql { pre_promote = "touch /tmp/own" }')
+        site.play()
+        site.start_patroni()
+        site.wait_primary()
+        site.wait_fenced()
+        site.wait_standby()
+        site.switch_over().run("rm /tmp/own")
+        pack_former(site, program_of("1.3.0"))
+        former = "-e proconsul_package=%s/former.deb" % site.site.dir
+
+        with site.writing(pooled=False):
+            assert "1.3.0 lacks the fence" in site.play(former, fails=True)
+            site.write("description.hcl", description.replace("fence = true", "fence = false"))
+            site.play()
+            assert site.app.attempt("proconsul kv get service/patroni/fence").returncode != 0
+            site.play(former)
+        for host in site.of("db"):
+            assert "v1.3.0" in host.run("proconsul version")
+            host.run("/usr/share/proconsul/check-hook.sh")
+            assert host.attempt("systemctl is-enabled " + FENCE).returncode != 0
+        site.wait_standby()
+        site.switch_over().run("rm /tmp/own")

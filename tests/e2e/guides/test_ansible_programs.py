@@ -69,7 +69,8 @@ for program in /usr/bin/apt* /usr/bin/dpkg*; do
     chmod +x $program
 done
 """
-ETC_PATRONI = "config.yml database-ca.pem patroni.d server-patroni.crt server-patroni.key".split()
+ETC_PATRONI = """config.yml database-ca.pem fence-patroni.conf patroni.d server-patroni.crt
+server-patroni.key""".split()
 PGBOUNCER_INI = "/etc/pgbouncer/pgbouncer.ini"
 PGBOUNCER_STATE = f"""
 cat {PGBOUNCER_INI}; stat -c %U:%G:%a {PGBOUNCER_INI}; ls -A /etc/pgbouncer
@@ -304,6 +305,27 @@ def test_a_new_member_of_a_cluster_with_its_own_configuration_gets_no_password(s
     old.run("rm -r /srv/own")
 
 
+def test_a_host_that_leaves_a_cluster_loses_its_hook_and_its_fence(site):
+    host, files = site.named["db-11"], site.path / "hosts/db-11"
+    options = "-e proconsul_patroni_unit=patroni@SCOPE"
+    renamed = {"0.0.0.0:8008": "0.0.0.0:8009", '/patroni"': '/gone"'}
+    names = {"patroni-%s.yml": {}, "config-%s.yml": {}, "fence-%s.conf": renamed}
+    for name, changes in names.items():
+        text = (files / (name % "patroni")).read_text()
+        for old, new in changes.items():
+            text = text.replace(old, new)
+        (files / (name % "gone")).write_text(text)
+    last_task(site, host.name, options)
+    host.run("systemctl is-active proconsul-fence@gone; grep -r pre_promote /etc/patroni/gone.d")
+    for name in names:
+        (files / (name % "gone")).unlink()
+    last_task(site, host.name, options)
+    assert host.attempt("systemctl is-active proconsul-fence@gone").returncode != 0
+    assert "pre_promote" not in host.run("cat /etc/patroni/gone.d/*; rm -r /etc/patroni/gone.*")
+    host.run("rm /etc/patroni/patroni.yml; systemctl is-active proconsul-fence@patroni")
+    assert host.run("ls /etc/patroni").split() == ETC_PATRONI
+
+
 def test_a_missing_version_of_postgresql_is_named(site):
     host, generated = site.named["db-11"], site.path / "hosts/db-11/config-patroni.yml"
     options = "-e 'proconsul_patroni_dir=/srv/own proconsul_patroni_unit=patroni@own'"
@@ -374,6 +396,8 @@ def test_a_removed_server_keeps_only_its_backups(site):
         output = remove(site, host.name, moved)
         assert "The backups in /var/lib/proconsul-backups are kept" in output
     assert not files_with_secrets(site, host)
+    host.run("/usr/share/proconsul/check-hook.sh; ! grep -r pre_promote /etc/elsewhere")
+    assert host.attempt("systemctl is-active proconsul-fence@patroni").returncode != 0
     assert host.run("ls /var/lib/proconsul-backups") == backups
     assert host.attempt("systemctl is-enabled proconsul.socket proconsul.service").returncode != 0
     wait_for("the members", lambda: host.name not in site.app.run("proconsul members"), 60)

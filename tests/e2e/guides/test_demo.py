@@ -178,7 +178,8 @@ def test_the_demo_fails_over_and_leaves_nothing_running(demo, user):
     output = demo.output()
     switchover, failover = re.findall(MOVE, output)
     assert switchover[2] == failover[2] == "0" and 0 < int(switchover[3]) < int(failover[3])
-    assert float(failover[1]) > 10  # The lock of a dead primary lasts until its TTL.
+    fence = demo.directory / ("build/run/db-%s-fence.log" % switchover[0])
+    assert "reason=succeeded" in fence.read_text()
     named = re.findall(r"master\.patroni\.service\.consul\n +(\S+)", output)
     assert named == [demo.network + "1" + number for number in ("1", switchover[0], failover[0])]
     replicas = re.findall(r"15432 db-(\d)\.node", output)

@@ -94,6 +94,7 @@ def test_the_guides_firewall_commands_open_each_port_only_to_the_sources_in_its_
     assert {re.fullmatch(rule, line).expand(r"\1 \2/\3") for line in lines} == {
         *("10.0.0.0/24 %d/tcp" % port for port in (8300, 8301, 8008, 5432)),
         "10.0.0.0/24 8301/udp",
+        "10.0.0.0/24 8008/udp",
         "10.0.1.5 8501/tcp",
         "10.0.1.6 8501/tcp",
     }
@@ -207,10 +208,15 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
     wait_output(first, TUTORIAL["switchover"], "Successfully switched over")
     second = wait_primary(first)
     wait_output(app, "proconsul status patroni", "Would fail over: yes")
+    record = "proconsul kv get -token-file site/monitoring.token service/patroni/fence"
+    wait_output(app, record, r'"early":true,"listed":\["db-\d+","db-\d+"\]')
     second.unplug()
     second.power_off()
     databases.remove(second)
     wait_primary()
+    assert "ending the lock" in "".join(
+        host.unit_log("proconsul-fence@patroni") for host in databases
+    )
     wait_output(app, TUTORIAL["explain"], "(?s)db-%s -> .*[(]former-primary" % second.address[-2:])
 
 

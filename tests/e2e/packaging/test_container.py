@@ -427,11 +427,20 @@ def test_the_compose_site_survives_a_failover_and_the_loss_of_its_quorum(podman)
     query = "SELECT ssl FROM pg_stat_replication JOIN pg_stat_ssl USING (pid)"
     assert site.run(inside + "psql -Atc '%s'" % query).split() == ["t", "t"]
 
+    record = inside + "proconsul kv get service/shop/fence"
+    listed = r'"early":true,"listed":\["db\d","db\d"\]'
+    wait_for("the fences", lambda: re.search(listed, podman.attempt(record).stdout), 60, interval=1)
+
     site.run(GUIDE["kill"].replace("db1", old))
     new = site.wait_status(r"Primary: (?!%s)(db\d)" % old)
+    assert "ending the lock" in site.run("podman logs $(podman ps --quiet) 2>&1")
     site.wait_write(new)
     site.run(GUIDE["start"].replace("db1", old))
     assert site.wait_healthy() == new
+
+    site.run("podman-compose stop " + old)
+    assert site.inspect(old, "{{.State.ExitCode}}") == "0"
+    site.run(GUIDE["start"].replace("db1", old))
 
     started = site.inspect("server3", "{{.State.StartedAt}}")
     site.run("podman-compose stop server1 server2")

@@ -1,4 +1,5 @@
 """Tests what erase.sh keeps. The script runs with its paths moved into a temporary directory."""
+import json
 import os
 import pathlib
 import re
@@ -6,13 +7,16 @@ import shutil
 import tempfile
 
 import pytest
+import yaml
 
 from harness import ROOT, run_program
 from harness.sandbox import DISK_DIR
+from harness.topics.site_files import Directory
 
 pytestmark = pytest.mark.default
 
 SCRIPT = pathlib.Path(ROOT, "server/package/ansible/roles/proconsul/files/erase.sh")
+CHECK_HOOK = pathlib.Path(ROOT, "server/package/check-hook.sh")
 SITE = "etc/proconsul.d/site.hcl"
 # This user stands for consul, and nobody for postgres.
 RUNUSER = """runuser() {
@@ -92,3 +96,24 @@ def test_patronis_user_cannot_make_root_edit_another_file():
         assert "token is kept in %s" % (theirs / "file.yml") in erase(root)
         assert {(root / path).read_text() for path in edited} == {'token: ""\n'}
         assert {(root / path).read_text() for path in kept} == {token}
+
+
+@pytest.mark.parametrize("own", ["", "/opt/own 'a b'"])
+def test_the_package_can_be_removed_once_the_hook_is_erased(tmp_path, own):
+    def check():
+        script = CHECK_HOOK.read_text().replace("/etc/", "%s/etc/" % tmp_path)
+        return run_program(["sh", "-c", script])
+
+    site = Directory(tmp_path)
+    site.run("create -server db=10.0.0.1 -database db -scope shop")
+    site.write("local/patroni/shop.hcl", json.dumps({"postgresql": {"pre_promote": own}}))
+    site.run("generate")
+    assert check().returncode == 0
+    patroni = shutil.copytree(site.path / "hosts/db", tmp_path / "etc/patroni")
+    done = check()
+    assert done.returncode == 1
+    assert "/fence-shop.conf\n" in done.stderr and "/config-shop.yml\n" in done.stderr
+    erase(tmp_path)
+    assert check().returncode == 0
+    settings = yaml.safe_load((patroni / "config-shop.yml").read_text())
+    assert settings["postgresql"].get("pre_promote", "") == own

@@ -63,6 +63,14 @@ def test_systemd_finds_the_unit_sound_and_hardened(tmp_path):
     output("systemd-analyze", "security", "--offline=true", "--threshold=20", unit)
 
 
+def test_systemd_finds_the_fences_unit_sound_and_hardened(tmp_path):
+    unit = tmp_path / "proconsul-fence@shop.service"
+    text = UNIT.with_name("proconsul-fence@.service").read_text()
+    unit.write_text(text.replace("=proconsul ", "=%s " % BINARY))
+    output("systemd-analyze", "verify", "--man=no", unit)
+    output("systemd-analyze", "security", "--offline=true", "--threshold=30", unit)
+
+
 def system_calls(name):
     if not name.startswith("@"):
         return {name}

@@ -11,6 +11,7 @@ CONFIG = (
     'data_dir = "/var/lib/proconsul"\nserver = true\nbootstrap_expect = 1\n'
     'bind_addr = "127.0.0.1"\n'
 )
+FENCE = "proconsul-fence@shop"
 # Stands in for Patroni, which takes a moment to stop PostgreSQL before it releases its lock.
 PATRONI = (
     "[Service]\nExecStart=sleep infinity\n"
@@ -308,3 +309,34 @@ def test_the_documented_settings_give_a_group_the_unix_socket(machine):
         "setpriv --reuid nobody --regid nogroup --clear-groups" + command, check=False
     )
     assert "permission denied" in denied.stdout.lower()
+
+
+def test_the_fence_is_kept_running_and_never_holds_patroni_up(machine):
+    def fence(name):
+        return machine.shell("systemctl show --value -p %s %s" % (name, FENCE)).stdout.strip()
+
+    def wait_restart():
+        pid = fence("MainPID")
+        wait_for("another process", lambda: fence("MainPID") not in ("0", pid), 30, interval=0.2)
+        wait_for("its start", lambda: fence("ActiveState") == "active", 30, interval=0.2)
+
+    unit = machine.path("/etc/systemd/system/patroni@shop.service")
+    machine.shell("mkdir -p /etc/systemd/system /etc/patroni")
+    unit.write_text("[Service]\nExecStart=sleep infinity\n")
+    machine.shell(
+        f"""systemctl daemon-reload
+        proconsul site create -dir /tmp/site -server db=10.0.0.1 -database db -scope shop
+        echo 'invalid' >/etc/patroni/fence-shop.conf
+        timeout 30 systemctl start {FENCE} patroni@shop || true
+        systemctl is-active patroni@shop"""
+    )
+    assert "patroni@shop.service" in fence("Before") and "patroni.service" in fence("Before")
+    wait_for("further attempts", lambda: int(fence("NRestarts")) > 5, 30, interval=0.2)
+    machine.shell("install -o postgres -m 0600 /tmp/site/hosts/db/fence-shop.conf /etc/patroni/")
+    wait_for("the fence", lambda: fence("ActiveState") == "active", 30, interval=0.2)
+    pid = fence("MainPID")
+    machine.shell("systemctl reload %s; kill -STOP %s" % (FENCE, pid))
+    assert fence("MainPID") == pid
+    wait_restart()
+    machine.shell("systemctl stop %s; systemctl is-active patroni@shop" % FENCE)
+    assert fence("Result") == "success" and machine.path("/run/proconsul-fence-shop").is_dir()

@@ -8,6 +8,7 @@ import subprocess
 import pytest
 import yaml
 
+from harness import BINARY, run_program
 from harness.topics.site_files import SERVERS, Directory, printed_commands, tree
 
 SHOP = f"create -server {SERVERS} -database s1,db=fd00::11 -scope shop"
@@ -93,6 +94,8 @@ def test_the_file_follows_the_local_settings(shop, local, expected):
     expected = {key: value for key, value in (fence(shop) | expected).items() if value}
     assert "`systemctl restart proconsul-fence@shop`" in action(with_local(shop, local))
     assert fence(shop) == expected
+    if "cert_file" not in expected and "agent" not in expected["http_addr"]:
+        run_program([BINARY, "fence", "-check", shop.path / "hosts/s1/fence-shop.conf"], check=True)
 
 
 @pytest.mark.parametrize(

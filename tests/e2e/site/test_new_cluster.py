@@ -28,10 +28,9 @@ def local_settings(member):
     return {"postgresql": paths | {"parameters": parameters, "basebackup": own["basebackup"]}}
 
 
-def generate(site, cluster, app, early):
+def generate(site, cluster, app):
     databases = site_files.listed(member.agent for member in cluster.members)
     options = "-database %s -scope patroni -app %s" % (databases, site_files.listed([app]))
-    options += " -early-failover" * early
     directory = site_files.Directory(site_files.create(site, options).parent)
     secrets = json.loads(directory.read("secrets.json"))
     secrets["passwords"] |= {"patroni/superuser": PASSWORD, "patroni/replication": ODD_PASSWORD}
@@ -51,8 +50,8 @@ def start_cluster(request):
     site = Site(1, namespaces=True)
     agents, app = [site.add_agent(name="db%d" % n) for n in (1, 2)], site.add_agent(name="app")
     cluster = PatroniCluster(site, agents, app=app.host, pgbouncer=False)
-    recent = request.param == "13"  # Only that Patroni permits early failover.
-    generate(site, cluster, app, early=recent)
+    recent = request.param == "13"
+    generate(site, cluster, app)
     with recent_patroni() if recent else contextlib.nullcontext(), site:
         with setting_up():
             for agent in agents:
@@ -69,14 +68,8 @@ def start_cluster(request):
             member.name = member.extra["name"]
             member.start()
         require("a primary and a synchronous standby", lambda: standby(cluster))
-        state = "armed" if recent else "off"
-        require("early failover to be " + state, lambda: early_failover(site) == state)
+        cluster.wait_fenced(delay_ms=18000, early=True)
         yield cluster, app
-
-
-def early_failover(site):
-    (status,) = site.servers[0].get_json("/v1/operator/patroni")
-    return status["EarlyFailover"]["State"]
 
 
 def standby(cluster):
@@ -121,6 +114,7 @@ def test_the_primary_survives_an_outage_of_its_agent(running):
     cycles = primary.log().count("the leader with the lock")
     require("the recovery", lambda: primary.log().count("the leader with the lock") > cycles)
     assert primary.is_primary() and "demot" not in primary.log().lower()
+    assert not primary.fence.stops()
 
 
 @pytest.mark.deep

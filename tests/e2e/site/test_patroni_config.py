@@ -221,7 +221,9 @@ def test_local_settings_are_merged(shop):
     assert "db: install these files; update Patroni's settings" in shop.run("generate")
     expected["tags"] = {"noloadbalance": True, "nosync": True}
     expected["bootstrap"]["dcs"]["ttl"] = 60
-    expected["postgresql"]["pre_promote"] = expected["postgresql"]["pre_promote"].replace("37", "57")
+    expected["postgresql"]["pre_promote"] = expected["postgresql"]["pre_promote"].replace(
+        "37", "57"
+    )
     expected["postgresql"]["parameters"]["shared_buffers"] = "2GB"
     rules = expected["bootstrap"]["dcs"]["postgresql"]["pg_hba"]
     rules.insert(0, "host all all 10.0.5.7/32 reject")

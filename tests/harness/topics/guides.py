@@ -146,8 +146,15 @@ class GuideHost:
         # A real boot empties /run. PostgreSQL does not start if an old lock file names a live PID.
         for path in (self.directory / "run/postgresql").glob(".s.PGSQL.*"):
             path.unlink()
+        for path in self.directory.glob("run/proconsul-fence-*"):
+            shutil.rmtree(path)
         self.host.boot(self.mounts())
         self.run("hostname %s; systemctl import-environment PYTHONPATH LC_ALL" % self.name)
+        self.start_fences()  # The host has forgotten which units were enabled.
+
+    def start_fences(self) -> None:
+        for path in self.directory.glob("etc/patroni/fence-*.conf"):
+            self.run("systemctl enable --now proconsul-fence@" + path.stem.removeprefix("fence-"))
 
     def kill(self) -> None:
         self.host.power_off()
@@ -351,6 +358,15 @@ class GuideSite:
         status = "proconsul status patroni"
         wait_for("a standby", lambda: "Would fail over: yes" in self.app.attempt(status).stdout, 60)
 
+    def wait_fenced(self) -> None:
+        """Waits until the primary's fence gets promises from all other members."""
+
+        def fenced() -> bool:
+            record = self.app.api("/v1/kv/service/patroni/fence?raw")
+            return len(record["listed"]) == len(self.of("db")) - 1 and not record.get("silent")
+
+        wait_for("the fences", fenced, 60)
+
     def wait_healthy(self) -> None:
         """Waits until the doctor finds nothing. A busy test machine can lose packets."""
 
@@ -447,6 +463,8 @@ class GuideSite:
         if (complete := self.files(host) / "config-patroni.yml").exists():
             host.write_patroni(complete.read_text())
             install_certificates(self.files(host), host.directory / "etc" / "patroni")
+            for path in self.files(host).glob("fence-*.conf"):
+                shutil.chown(shutil.copy(path, host.directory / "etc" / "patroni"), "postgres")
         elif host.name.startswith("db"):
             settings = yaml.safe_load((self.files(host) / "patroni-patroni.yml").read_text())
             # OWN_PATRONI's section already has this setting.
@@ -482,6 +500,7 @@ class GuideSite:
         """Follows steps 2 and 3 of the deployment guide."""
         self.install_agent(host)
         if host.name.startswith("db"):
+            host.start_fences()
             host.run("systemctl start patroni")
 
     def deploy(self) -> None:

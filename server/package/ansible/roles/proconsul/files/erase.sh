@@ -1,6 +1,6 @@
 #!/bin/sh
-# Stops the agent, and deletes Proconsul's keys, tokens and data from this host. The backups stay.
-# The arguments are directories with Patroni's settings, in addition to /etc/patroni.
+# Stops the agent and the fences, and deletes Proconsul's keys, tokens and data from this host.
+# The backups stay. The arguments are directories with Patroni's settings, besides /etc/patroni.
 # The Debian package runs these commands when it is purged.
 set -e
 
@@ -13,8 +13,10 @@ setting() {
 if [ -d /run/systemd/system ]; then
     # The units are already gone when the package is purged.
     systemctl disable --quiet proconsul.socket proconsul.service 2>/dev/null || true
+    systemctl stop 'proconsul-fence@*.service' 2>/dev/null || true
     systemctl stop proconsul.socket proconsul.service 2>/dev/null || true
 fi
+rm -f /etc/systemd/system/*.wants/proconsul-fence@*.service /etc/patroni/fence-*.conf
 
 # A backup can also lie in a directory that is emptied below, so no file of this name is deleted.
 backup='*.snap'
@@ -47,23 +49,28 @@ has_roots_path() {
         ! printf '%s\n' "$steps" | grep '^[dl]' | grep -qvE '^(l.{9}|d....-..-.|d.{8}t) +root '
 }
 
-# Patroni may go on with another store, so its files lose only the token. Patroni's user can make a
-# link to any file, or put a line break into a name, so root edits only the files on its own paths.
-without_token="s/site:patroni:[^\"' ,}]*//g"
+# Patroni may go on with another store, so its files lose only the token and the fence's hook. A
+# pre_promote of the operator stays. Patroni's user can make a link to any file, or put a line break
+# into a name, so root edits only the files on its own paths.
+ours='site:patroni:\|proconsul fence hook '
+without_ours="s/site:patroni:[^\"' ,}]*//g
+    /^ *pre_promote: *[\"']\?proconsul fence hook /d
+    s/sh -c '[^']* && exec proconsul fence hook [^']*' sh //"
 newline='
 '
 find -L /etc/patroni "$@" -path "*$newline*" -prune -o -type f -print 2>/dev/null | while IFS= read -r file; do
     if has_roots_path "$file"; then
-        grep -qsI site:patroni: "$file" || continue
-        sed -i --follow-symlinks "$without_token" "$file"
-    elif ! timeout 10 grep -qsI site:patroni: "$file"; then
+        grep -qsI "$ours" "$file" || continue
+        sed -i --follow-symlinks "$without_ours" "$file"
+    elif ! timeout 10 grep -qsI "$ours" "$file"; then
         continue
     elif ! runuser -u postgres -- sh -c 'text=$(sed "$1" "$2") && printf "%s\n" "$text" >"$2"' \
-        sh "$without_token" "$file" </dev/null 2>/dev/null; then
+        sh "$without_ours" "$file" </dev/null 2>/dev/null; then
         echo "Patroni's token is kept in $file, because neither root nor postgres can safely edit it."
+        echo "Delete it there, and any hook of the fence in pre_promote."
         continue
     fi
-    echo "Patroni's token is removed from $file."
+    echo "Patroni's token and any hook of the fence are removed from $file."
 done
 
 # The Ansible role has created these files.

@@ -1,11 +1,12 @@
 #!/usr/bin/python
 """Reports the revision of the host's files, the format and checksum of its package, and whether it
-is a server, and has a leader. Also lists the clusters whose configuration of Patroni the role has
-not written. Changes nothing."""
+is a server, has a leader, and has a fence. Also lists the clusters whose configuration of Patroni
+the role has not written. Changes nothing."""
 import re
 
 from ansible.module_utils import proconsul, proconsul_package, proconsul_path, proconsul_site
 from ansible.module_utils.basic import AnsibleModule
+from ansible.module_utils.proconsul_fence import installed_scopes
 from ansible.module_utils.proconsul_patroni import foreign_scopes
 from ansible.module_utils.proconsul_system import System
 
@@ -37,6 +38,7 @@ def main():
             format=package.suffix,
             package=package.installed_checksum(),
             server=server,
+            fenced=bool(installed_scopes()),
             foreign_scopes=foreign_scopes(System(module), scopes),
             # A request to the socket unit would start an agent that is stopped.
             serving=server and proconsul.is_running(module) and proconsul_site.has_leader(),

@@ -5,7 +5,7 @@ import os
 import re
 import tempfile
 
-from ansible.module_utils import proconsul, proconsul_package, proconsul_path
+from ansible.module_utils import proconsul, proconsul_fence, proconsul_package, proconsul_path
 from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.proconsul import CONFIG_DIR
 
@@ -43,12 +43,23 @@ def check_level(module, version, older):
     )
 
 
+def check_hook(module, program, version):
+    scopes = proconsul_fence.installed_scopes()
+    if scopes and not proconsul_fence.is_in_program(program):
+        module.fail_json(
+            msg="Version %s lacks the fence, so Patroni could not promote this member of %s. Set "
+            "fence = false, and deploy that with the present package first. For a cluster without "
+            "configure_patroni, run `proconsul fence remove`." % (version, ", ".join(scopes))
+        )
+
+
 def check_files(module, package, version):
     """An agent can start at any time after the installation, with the files that it has now."""
     paths = sorted([*CONFIG_DIR.glob("*.hcl"), *CONFIG_DIR.glob("*.json")])
     # Programs in /tmp may not be executable.
     with tempfile.TemporaryDirectory(dir="/var/cache") as root:
         program = package.extract_program(root)
+        check_hook(module, program, version)
         os.chmod(root, 0o755)
         # The files belong to the agent's user, and name further files to read.
         command = ["runuser", "-u", "consul", "--", program, "validate", *map(str, paths)]

@@ -1,14 +1,13 @@
-"""Gives Patroni its settings. Patroni is reloaded, but never started or restarted."""
+"""Gives Patroni its settings and its fence. Patroni is reloaded, but never started or restarted."""
 import glob
 import json
 import os
 import re
 
-from ansible.module_utils import proconsul_path, proconsul_site
+from ansible.module_utils import proconsul_fence, proconsul_path, proconsul_site
 from ansible.module_utils.proconsul_path import read
+from ansible.module_utils.proconsul_system import MARK
 
-# The first line of a complete configuration that the role has written.
-MARK = "# Installed by the Ansible role proconsul, which replaces this file.\n"
 TLS_DIR = "/etc/patroni"
 
 
@@ -102,6 +101,17 @@ def install_whole(system, member, text):
         )
 
 
+def remove_fence(system, scope):
+    """Removes a fence that the role has installed. The hook goes first. Patroni's file still has it
+    if the host has left the cluster."""
+    member = Member(system.module.params, scope)
+    if member.is_ours:
+        text = proconsul_fence.without_hook(read(member.whole))
+        system.write(member.whole, text, member.unit, owner="postgres", mode=0o600)
+        system.apply(member.unit, "reload")
+    proconsul_fence.remove(system, scope)
+
+
 def set_up(system, settings, files):
     """`settings` maps each scope of this host to the content of its patroni-SCOPE.yml. A
     config-SCOPE.yml among `files` takes its place, unless a member is configured otherwise. A new
@@ -110,20 +120,28 @@ def set_up(system, settings, files):
     shared = len(settings) > 1 and "SCOPE" not in params["patroni_unit"]
     for scope, text in sorted(settings.items()):
         member, complete = Member(params, scope), files.get("config-%s.yml" % scope)
+        fence = files.get("fence-%s.conf" % scope)
         is_foreign = scope in params["foreign_scopes"] or member.is_foreign(system)
         if complete and (member.is_ours or not is_foreign):
             install_certificates(system, member, scope, files)
+            if fence:
+                proconsul_fence.install(system, scope, fence)
             install_whole(system, member, complete)
         else:
+            proconsul_fence.follow_token(system, scope, setting(text, "token"))
             install(system, member.part, text, member.unit)
             if complete:
                 system.module.warn(
                     "On a host of this cluster, the unit %s has a configuration that the role has "
-                    "not written, so this host gets only patroni-%s.yml. For an existing cluster, "
-                    "delete configure_patroni from the description." % (member.unit, scope)
+                    "not written, so this host gets only patroni-%s.yml, and no fence. For an "
+                    "existing cluster, delete configure_patroni from the description."
+                    % (member.unit, scope)
                 )
         point_unit(system, member.unit, member.directory, shared)
         system.apply(member.unit, "reload")
+    for scope in proconsul_fence.installed_scopes():
+        if "fence-%s.conf" % scope not in files and proconsul_fence.is_ours(scope):
+            remove_fence(system, scope)
 
 
 def setting(text, name):

@@ -7,7 +7,7 @@ import os
 import pathlib
 import shutil
 
-from ansible.module_utils import proconsul_path
+from ansible.module_utils import proconsul_fence, proconsul_path
 from ansible.module_utils.proconsul import Failure
 
 PREVIOUS, PENDING = "proconsul.previous", "proconsul.pending"
@@ -70,7 +70,8 @@ def _check_origin(file):
 
 def hold_back(pid):
     """Makes the program of the running process the installed one again. Raises Failure, and changes
-    nothing, if that program has not come from root."""
+    nothing, if that program has not come from root. A program that cannot run this host's hook is
+    not brought back, because Patroni could then not promote the member."""
     if is_held_back():
         return
     copy = _draft()
@@ -81,6 +82,8 @@ def hold_back(pid):
             file.flush()
             os.fchmod(file.fileno(), 0o755)
             os.fsync(file.fileno())
+        if proconsul_fence.installed_scopes() and not proconsul_fence.is_in_program(str(copy)):
+            return
         copy.replace(installed().with_name(PREVIOUS))
     finally:
         _remove(copy)  # A partial copy would keep the disk full.

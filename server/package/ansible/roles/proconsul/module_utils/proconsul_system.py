@@ -9,6 +9,8 @@ from ansible.module_utils.proconsul_path import read
 # Has a file for each unit that has not yet applied its changed files. A run therefore completes
 # the work of an interrupted one.
 UNAPPLIED = pathlib.Path("/run/proconsul-unapplied")
+# The first line of a complete configuration that the role has written.
+MARK = "# Installed by the Ansible role proconsul, which replaces this file.\n"
 # needrestart would restart the agents of all hosts at once.
 INSTALL_ENVIRONMENT = {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
 APT_OPTIONS = ["-o", "DPkg::Lock::Timeout=60", "-o", "DPkg::Options::=--force-confold"]
@@ -100,14 +102,15 @@ class System:
     def is_unapplied(self, unit):
         return (UNAPPLIED / unit).exists()
 
-    def apply(self, unit, verb):
-        """Reloads or restarts a unit whose files have changed. A stopped unit stays stopped."""
-        if not self.is_unapplied(unit):
+    def apply(self, unit, verb, name=None):
+        """Reloads or restarts a unit whose files have changed. A stopped unit stays stopped. `name`
+        is what write() has got in place of the unit."""
+        if not self.is_unapplied(name or unit):
             return
         if self.is_active(unit):
             self.systemctl(verb, unit)
         if not self.module.check_mode:
-            (UNAPPLIED / unit).unlink()
+            (UNAPPLIED / (name or unit)).unlink()
 
     def start(self, unit):
         """Enables and starts a unit."""

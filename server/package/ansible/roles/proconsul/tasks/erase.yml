@@ -34,7 +34,7 @@
           - "/etc/proconsul.d: the gossip key and a revoked token. A server also has the CA's key, the management token and the site key."
           - "/var/lib/proconsul: the gossip key and a TLS key. A server also has all tokens and data of the site."
           - "/var/lib/proconsul-backups: a server's backups, with the same secrets. The script keeps them."
-          - "Patroni's settings: a revoked token, the cluster's passwords and the member's TLS key, if the host ran Patroni."
+          - "Patroni's settings: a revoked token, the cluster's passwords, the fence's key and the member's TLS key, if the host ran Patroni."
       ansible.builtin.debug:
         msg: "{{ [proconsul_removed ~ ' is erased.'] + erasure.stdout_lines if erased else remains }}"
 

@@ -3,16 +3,18 @@
 - name: Connect Patroni, and check the result
   vars:
     paths: "{{ query('fileglob', *(names | map('regex_replace', '^', proconsul_host_dir ~ '/'))) }}"
-    names: [patroni-*.yml, config-*.yml, server-*.crt, server-*.key, database-ca.pem]
+    names: [patroni-*.yml, config-*.yml, fence-*.conf, server-*.crt, server-*.key, database-ca.pem]
+    patroni_dir: "{{ proconsul_patroni_dir }}"
   proconsul_programs: &arguments
     files: "{{ dict(paths | map('basename') | zip(query('file', *paths, rstrip=false))) }}"
-    patroni_dir: "{{ proconsul_patroni_dir }}"
+    patroni_dir: "{{ patroni_dir }}"
     patroni_unit: "{{ proconsul_patroni_unit }}"
     foreign_scopes: "{{ proconsul_site.foreign_scopes | default([]) }}"
     ordinary_names: "{{ proconsul_ordinary_names }}"
     token: "{{ proconsul_token }}"
     timeout: "{{ proconsul_timeout }}"
-  when: paths | reject('search', '[.]pem$') | list | length > 0
+  # A host that has left its last cluster has no such files, but still has the fence.
+  when: paths | reject('search', '[.]pem$') | list | length > 0 or proconsul_facts.fenced | default(false)
 
 - name: Connect the applications, and check the result
   vars:
@@ -21,5 +23,6 @@
       {{ ['database-ca.pem']
          + proconsul_dns | bool | ternary(['dnsmasq.conf', 'primary-names'], [])
          + proconsul_pgbouncer | bool | ternary(['pgbouncer.ini', 'pgbouncer-dns.conf', 'pgbouncer-users.txt'], []) }}
+    patroni_dir: ""
   proconsul_programs: *arguments
   when: paths | reject('search', '[.]pem$') | list | length > 0

@@ -4,18 +4,17 @@ All state is in the directories DIR/SEED/PRODUCT-NUMBER, so a campaign can be co
 
 A campaign fails if Proconsul's paired totals for failovers, time without writes, lost rows or
 refused inserts exceed Consul's by more than chance explains. It also fails if a seed's repeats have
-four more failovers than Consul's, or if 60 seeds with early failover exceed 0.7 of Consul's time
-without writes. Beside etcd, the targets are at most 1.1 times its time without writes, and no more
+four more failovers than Consul's. Early failovers are counted apart, because the cluster's delay
+asks for them. Beside etcd, the targets are at most 1.1 times its time without writes, and no more
 seconds with a wrong name. Those, and the previous release's failed checks, are only reported. The
 targets refer to Consul with min_quorum, which keeps a failed server's sessions as Proconsul does.
 """
 import collections
-import itertools
 import math
 
 import checks
 import downtime
-import failovers
+import fences
 import history
 import identities
 import names
@@ -28,10 +27,8 @@ from harness.topics.site_config import CONSULS
 
 REPEATS = 5
 REPEATED_EXCESS = 4  # Chance gives such a difference in at most 1% of the repeated seeds.
-RATIO_TARGET, RATIO_SEEDS = 0.7, 60
 TITLES = {
     "proconsul": "Proconsul",
-    "early": "With early failover",
     "previous": "Previous release",
     **{product: "Consul " + description for product, description in CONSULS.items()},
     "etcd": "etcd and HAProxy",
@@ -43,6 +40,7 @@ SUMMARY = {
     "No name, s": ["seconds without a name"],
     "Wrong name, s": ["seconds with a wrong name"],
     "Two primaries, s": ["seconds with two primaries"],
+    "In the fence's limits, s": ["two primaries while " + limit for limit in fences.LIMITS],
     "Lost rows": ["lost rows"],
     "Failovers": ["early failovers", "other failovers"],
     "Not recovered": ["sites that did not recover"],
@@ -76,8 +74,7 @@ def all_figures(record):
         figures.update(identities.figures(record))
     if schedules.has_balancer(record["schedule"]):
         figures["moves between servers"] = len(record["routes"]) - len(record["databases"])
-    overlaps = [times for _, _, times in failovers.overlaps(record)]
-    figures["seconds with two primaries"] = history.STEP * sum(map(len, overlaps))
+    figures.update(fences.figures(record))
     # Without a last primary, the lost rows are unknown, and the last pause has no end.
     final = record["final"]
     figures["sites that did not recover"] = int(bool(final["failing"]) or final["rows"] is None)
@@ -102,17 +99,11 @@ class Seed:
         """`repeat` is "none", "worse" or "all"."""
         self.directory, self.number, self.repeat = directory / str(number), number, repeat
         self.schedule = schedules.generate(number)
-        self.products = list(dict.fromkeys(map(self.effective, products)))
+        self.products = list(dict.fromkeys(products))
         self.runs = []
         paths = [path.parent for path in self.directory.glob("*/history.json.gz")]
         for path in sorted(paths, key=lambda path: int(path.name.split("-")[-1])):
             self.add(path)
-
-    def effective(self, product):
-        """If early failover does not apply, one run counts for both variants of Proconsul."""
-        if product == "early" and not schedules.allows_early_failover(self.schedule):
-            return "proconsul"
-        return product
 
     def add(self, directory):
         record = history.load(directory / "history.json.gz")
@@ -122,7 +113,7 @@ class Seed:
         return run
 
     def runs_of(self, product):
-        return [run for run in self.runs if run.history["product"] == self.effective(product)]
+        return [run for run in self.runs if run.history["product"] == product]
 
     def conclusive(self, product):
         return [run for run in self.runs_of(product) if run.result != "inconclusive"]
@@ -130,7 +121,7 @@ class Seed:
     def attempts(self, product):
         """Returns {directory: its Run, or None if it did not finish}."""
         runs = {run.directory: run for run in self.runs}
-        paths = sorted(self.directory.glob(self.effective(product) + "-[0-9]*"))
+        paths = sorted(self.directory.glob(product + "-[0-9]*"))
         return {path: runs.get(path) for path in paths}
 
     def dropped(self, product):
@@ -210,11 +201,16 @@ def total(seeds, product, name):
     return combine([0, *firsts(seeds, product, name)])
 
 
+def cell(value):
+    """A short time with a wrong result must not look like none."""
+    return "%.1f" % value if 0 < value < 1 else "%.0f" % value
+
+
 def table(title, seeds, products):
     lines = ["| %s (%d) | %s |" % (title, len(seeds), " | ".join(map(TITLES.get, products)))]
     lines.append("|---|" + "--:|" * len(products))
     for name in seeds[0].runs[0].figures:
-        values = ["%.0f" % total(seeds, product, name) for product in products]
+        values = [cell(total(seeds, product, name)) for product in products]
         lines.append("| %s | %s |" % (name, " | ".join(values)))
     return "\n".join(lines) + "\n"
 
@@ -223,9 +219,7 @@ def summary_row(seeds, product):
     measured = [seed for seed in seeds if seed.is_measured()]
     values = [sum(total(measured, product, name) for name in names) for names in SUMMARY.values()]
     values.append(sum(len(seed.dropped(product)) for seed in seeds))
-    # A short time with a wrong result must not look like none.
-    cells = ["%.1f" % value if 0 < value < 1 else "%.0f" % value for value in values]
-    return "| %s | %s |" % (TITLES[product], " | ".join(cells))
+    return "| %s | %s |" % (TITLES[product], " | ".join(map(cell, values)))
 
 
 def summary(seeds, products):
@@ -243,11 +237,6 @@ def summary(seeds, products):
             lines.append("| **%s (%d)** |%s" % (title, count, " |" * len(columns)))
             lines += [summary_row(group, product) for product in products]
     return "\n".join(lines) + "\n"
-
-
-def ratio(seeds, peer):
-    totals = [sum(firsts(seeds, product, "seconds without writes")) for product in ("early", peer)]
-    return totals[0] / max(totals[1], history.SHORTEST_PAUSE)
 
 
 def check_results(seeds, product):
@@ -322,14 +311,14 @@ def totals(seeds, products):
     blackouts = [seed for seed in seeds if seed.number in schedules.BLACKOUTS]
     balanced = [seed for seed in seeds if seed.number in schedules.BALANCER]
     in_a_row = [seed for seed in seeds if seed.number in schedules.IN_A_ROW]
-    special = cut_off + changes + blackouts + balanced + in_a_row
+    fenced = [seed for seed in seeds if seed.number in schedules.FENCING]
+    special = cut_off + changes + blackouts + balanced + in_a_row + fenced
     seeds = [seed for seed in seeds if seed not in special]
     groups = {"Random schedules": seeds, "Agents are cut off": cut_off, "Changes": changes}
     groups["Behind a load balancer"] = balanced
     groups["The site loses power"] = blackouts
     groups["Two changes in a row"] = in_a_row
-    if "early" in products:
-        groups["Early failover applies"] = [seed for seed in seeds if "early" in seed.products]
+    groups["The primary must be fenced"] = fenced
     if "etcd" in products:
         groups["The primary's agent fails"] = list(filter(Seed.loses_local_agent, seeds))
         groups["It does not"] = [seed for seed in seeds if not seed.loses_local_agent()]
@@ -338,10 +327,6 @@ def totals(seeds, products):
             continue
         yield table(title, group, products)
         yield "".join(line + "\n" for line in comparisons(group, products))
-        for peer in history.PEERS:
-            if {"early", peer} <= set(products):
-                text = "With early failover, the time without writes is %.2f of that with %s.\n"
-                yield text % (ratio(group, peer), TITLES[peer])
 
 
 def exceeds(ours, theirs, margin):
@@ -356,13 +341,9 @@ def check_totals(seeds, products, streaming_agent=False):
     judged = JUDGED
     if streaming_agent:
         judged = JUDGED | {"seconds with a wrong name": 2}
-    for product, name in itertools.product(("proconsul", "early"), judged):
-        if {product, "consul"} <= set(products):
-            ours, theirs = firsts(seeds, product, name), firsts(seeds, "consul", name)
-            if exceeds(ours, theirs, judged[name]):
-                details = (TITLES[product], sum(ours), name, sum(theirs))
-                yield "%s: %.0f %s, but %.0f with Consul" % details
-    if {"early", "consul"} <= set(products) and len(seeds) >= RATIO_SEEDS:
-        if (found := ratio(seeds, "consul")) > RATIO_TARGET:
-            text = "the time without writes is %.2f of Consul's, but the target is %.2f"
-            yield text % (found, RATIO_TARGET)
+    if not {"proconsul", "consul"} <= set(products):
+        return
+    for name, margin in judged.items():
+        ours, theirs = firsts(seeds, "proconsul", name), firsts(seeds, "consul", name)
+        if exceeds(ours, theirs, margin):
+            yield "Proconsul: %.0f %s, but %.0f with Consul" % (sum(ours), name, sum(theirs))

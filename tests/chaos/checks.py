@@ -4,14 +4,14 @@
 2. Every agent and dnsmasq keep the guarantee for the primary's name, and the name is not missing. A
    demoted member whose REST API is reachable leaves the name within 4 s. A new primary is named
    within 2 s, or one loop_wait later if its agent was recreated since Patroni registered.
-3. A primary moves only for a documented reason.
-4. Two primaries are writable only while the older one's Patroni cannot act, or within the overlap
-   of early failover.
+3. A primary moves, or is stopped by its fence, only for a documented reason.
+4. A fenced cluster never has two writable primaries, apart from the limits in fences.py. Any other
+   has them only while the older one's Patroni cannot act.
 5. No pause exceeds its bound in downtime.py.
 6. The second cluster does not notice the first one's faults.
 7. In the end, the writers have resumed, and replication has recovered or `doctor` says why not.
    `doctor` also notices any outage of 40 s.
-8. No agent crashes or is killed for lack of memory.
+8. No agent or fence crashes or is killed for lack of memory.
 9. `status`, which runs every second, shows the cluster as ok for at most 25 s of a gap. After 15 s
    of working writes, it is critical only for another real problem.
 10. After changes, no name leads to another database. An agent without contact may keep its last
@@ -24,6 +24,7 @@ import itertools
 import contact
 import downtime
 import failovers
+import fences
 import identities
 import incidents
 import names
@@ -95,9 +96,9 @@ def possible_findings(history):
         "patroni-no-replica": final["streaming"] == 0,
         "patroni-degraded": degraded,
         "patroni-lossy-failover": degraded,
-        "early-failover-armed": history["product"] == "early" and final["streaming"] > 0,
-        "early-failover-not-armed": history["product"] == "early"
-        and (settings["installed_patroni"] or degraded),
+        "patroni-unfenced": not history["fenced"] or settings["second_cluster"] or degraded,
+        "early-failover-armed": timers(history).early,
+        "early-failover-not-armed": timers(history).early and (degraded or not final["upgraded"]),
     }
     return {code for code, condition in conditions.items() if condition}
 
@@ -154,8 +155,8 @@ def check_crashes(history):
     for time, host, program, status in history["exits"]:
         if host == "app" and history.get("streaming_agent"):
             continue
-        if program == "agent" and (status <= 0 or host not in filled):
-            yield "the agent of %s exited with status %d at %.1f s" % (host, status, time)
+        if program == "fence" or (program == "agent" and (status <= 0 or host not in filled)):
+            yield "the %s of %s exited with status %d at %.1f s" % (program, host, status, time)
             return
 
 
@@ -174,7 +175,8 @@ TIMED_CHECKS = (
     names.check_demoted_name,
     names.check_missing_name,
     failovers.check_failovers,
-    failovers.check_single_primary,
+    fences.check_stops,
+    fences.check_single_primary,
     downtime.check_pauses,
     check_second_cluster,
     check_recovery,

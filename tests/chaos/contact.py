@@ -55,6 +55,20 @@ def periods(event):
     return event.get("cuts", [(event["start"], event["end"])])
 
 
+def events_on(history, host):
+    return [event for event in history["events"] if host in event["hosts"]]
+
+
+def covered(events, start, end):
+    """Returns the steps of a period in which one of the events is in effect."""
+    return {
+        time
+        for event in events
+        for first, last in periods(event)
+        for time in steps(max(start, first), min(end, last))
+    }
+
+
 def running_again(history, event, host):
     """An agent may be unable to start until its disk works."""
     if event["kind"] in ("kill", "restart"):

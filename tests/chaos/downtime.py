@@ -3,8 +3,9 @@ import collections
 import itertools
 import math
 
-from contact import HARMLESS, LINK_KINDS, MACHINE_KINDS, Contact, hinders, stops, strength
-from failovers import blocks_loop, covered, retries_ran_out
+from contact import HARMLESS, LINK_KINDS, MACHINE_KINDS, Contact, covered, hinders, stops, strength
+from failovers import blocks_loop, retries_ran_out
+from fences import primary_stops
 from history import (
     SHORTEST_PAUSE,
     STEP,
@@ -77,7 +78,7 @@ def bounds(history, event, primary):
         # In failsafe_mode, the replicas take any primary at the former address for their own.
         return math.inf, recovery + RECONNECTION
     if silences(history, event, primary):
-        return timer.early_failover or timer.ttl, recovery + RECONNECTION
+        return timer.fence_delay if timer.early else timer.ttl, recovery + RECONNECTION
     if isolates(history, event, primary):
         alone = not any(isolates(history, event, host) for host in replicas)
         expires = alone and not partial and not history["patroni"].get("failsafe_mode")
@@ -117,6 +118,22 @@ def is_hindered(history, event, end):
     )
 
 
+def may_promote(history, event, primary):
+    """Returns whether the event can lead to a promotion, which runs the hook."""
+    if event["kind"] == "switchover" or isolates(history, event, primary):
+        return True
+    return primary in event["hosts"] and blocks_loop(event)
+
+
+def fence_has_failed(history, event, end):
+    """Returns whether a fence has had a fault of its own since shortly before the event."""
+    return any(
+        other.get("program") == "fence" and other["kind"] != "reload"
+        for other in history["events"]
+        if event["start"] - PROMOTION < other["end"] and other["start"] < end
+    )
+
+
 def excuses(history, primary, start, end):
     """Yields the beginning and the end of each period in which the events may stop the writes."""
     timer = timers(history)
@@ -130,9 +147,16 @@ def excuses(history, primary, start, end):
                 over += min(event["end"] - event["start"], timer.wal_sender_timeout)
             if strength(event) != HARMLESS and is_hindered(history, event, end):
                 limit, after = math.inf, after + recovery_time(history)
+            # A broken fence leaves the lock to its TTL, and the hook may wait for one more delay.
+            if may_promote(history, event, primary) and fence_has_failed(history, event, end):
+                limit, after = limit and max(limit, timer.ttl), after + timer.fence_delay + 1
             yield event["start"], min(over, began + limit) + after
     if retries_ran_out(history, primary, start + 1):
         yield start, start + recovery_time(history) + RECONNECTION
+    # check_stops judges the reason. A crash recovery precedes the promotion.
+    for time, host, _ in primary_stops(history):
+        if host == primary:
+            yield time - SHORTEST_PAUSE, time + PROMOTION + recovery_time(history) + RECONNECTION
 
 
 def latest_end(history, start, end):

@@ -29,6 +29,17 @@ RUN_MAX = 900  # seconds
 DEDICATED_SERVERS = {"combined": 0, "small": 3, "dedicated": 5, "balancer": 3}
 
 
+def is_fenced(job):
+    """A fence needs failsafe_mode and Proconsul's agent. A host that gets another identity would
+    need another file for it. A job without a `delay` has no fence."""
+    schedule = job["schedule"]
+    if job["product"] != "proconsul" or "delay" not in job or job.get("streaming_agent"):
+        return False
+    if schedules.has_balancer(schedule) or schedules.has_changes(schedule):
+        return False
+    return job["patroni"] == "recommended" or schedule["settings"]["failsafe_mode"]
+
+
 def patroni_settings(job):
     settings = job["schedule"]["settings"]
     modes = {"async": False, "sync": True, "strict": True, "quorum": "quorum"}
@@ -41,8 +52,8 @@ def patroni_settings(job):
         result.update(RECOMMENDED)
     if schedules.has_changes(job["schedule"]):
         result.update(schedules.CHANGE_TIMING)
-    if job["product"] == "early":
-        result["proconsul"] = {"early_failover": job["early_delay"]}
+    if is_fenced(job) and job["delay"] and result["synchronous_mode"]:
+        result["proconsul"] = {"early_failover": job["delay"]}
     return result
 
 
@@ -91,11 +102,15 @@ def start_site(job):
                 preload_disk_shim(site, agent)
     for member in site.databases:
         member.consul_settings["register_service"] = not declared
+        if is_fenced(job):  # In an upgrade, the fence is installed before the servers restart.
+            member.fence.enabled, member.fence.binary = True, site.install(job["new_binary"])
     site.start_agents()
     leader = site.raft_leader()
     site.start_databases(
         max(site.databases, key=lambda one: (one.agent is leader) == settings["primary_on_leader"])
     )
+    if is_fenced(job):
+        site.cluster.wait_fenced(early="proconsul" in site.settings)
     if site.second:
         site.second.start()
         require("the second cluster", lambda: site.resolve(SECOND_NAME, site.second.host))
@@ -173,6 +188,7 @@ def run(job):
     observer = observer_class(site, name)
     record = observer.history
     record.update(schedule=schedule, product=job["product"], patroni=site.settings)
+    record["fenced"] = is_fenced(job)
     record["streaming_agent"] = bool(job.get("streaming_agent"))
     record["digest"] = hashlib.sha256(pathlib.Path(job["new_binary"]).read_bytes()).hexdigest()
     for group in ("hosts", "servers", "databases"):

@@ -2,9 +2,9 @@
 
 A history is a JSON object. Times are seconds since `began`, which is a Unix time. `events` has the
 events of the `schedule` as they happened, with their `hosts`, `start` and `end`. `final` describes
-the site at the time `end`. `patroni` is Patroni's dynamic configuration, and `journal` has
-Proconsul's entries about the lock. `incidents` has those of `proconsul explain` at the end. Each
-entry of the other lists begins with its time:
+the site at the time `end`. `patroni` is Patroni's dynamic configuration, and `fenced` says whether
+the cluster has fences. `journal` has Proconsul's entries about the lock, and `incidents` those of
+`proconsul explain` at the end. Each entry of the other lists begins with its time:
 
 commits    writer, row, database host, and whether PostgreSQL was set to wait for a standby
 refusals   the writer whose insert has reached a read-only server
@@ -13,6 +13,8 @@ replica_names  the same for the replicas' name, if the schedule has changes
 identities a host, and which database its PostgreSQL is: a scope, "copy", or null while it is down
 lock       the holder of the leader lock, or null
 sync       the standbys in Patroni's sync key
+fences     a host, and the reason why its fence has stopped PostgreSQL, or "ended" if it has ended
+           another member's lock
 leaders    the Raft leader
 routes     behind a load balancer, a database host and the server that its Patroni uses
 problems   behind a load balancer, all problems that `proconsul status` has listed
@@ -24,7 +26,7 @@ statuses   the time at which `proconsul status` was started, the status of the s
 audits     the time at which `proconsul doctor` was started, and its result
 exits      the host, name and status of a program that has exited by itself
 skipped    an event whose process or volume was in use by another event
-cpu_waits  the longest time for which an agent has waited for a CPU since the previous entry"""
+cpu_waits  the longest wait of an agent or a fence for a CPU since the previous entry"""
 import collections
 import gzip
 import itertools
@@ -34,19 +36,19 @@ import os
 
 from harness.topics.site_config import CONSULS
 
-LISTS = "events commits refusals names lock leaders roles second audits exits".split()
+LISTS = "events commits refusals names lock leaders roles second audits exits fences".split()
 LISTS += ["sync", "skipped", "cpu_waits", "journal", "statuses", "replica_names", "identities"]
 PEERS = (*CONSULS, "etcd")
-# "early" is Proconsul with early failover, and "previous" is its previous release.
-PRODUCTS = ("proconsul", "early", "previous", *PEERS)
+PRODUCTS = ("proconsul", "previous", *PEERS)  # "previous" is Proconsul's previous release.
 DNS_PERIOD, WRITE_PERIOD, STATUS_PERIOD = 0.25, 0.5, 1  # seconds
 SHORTEST_PAUSE = 1.5  # seconds between two commits
 STEP = 0.25  # seconds between the moments at which a rule is evaluated
+OBSERVATION = 1  # seconds by which the recorded time of a change can be wrong
 WRITERS = ("direct", "pgbouncer")  # These keep their connections, with the guides' timeouts.
 RECONNECTING_WRITER = "reconnecting"  # This one opens a new connection for each insert.
 
 Timers = collections.namedtuple(
-    "Timers", "ttl loop_wait retry_timeout wal_sender_timeout early_failover"
+    "Timers", "ttl loop_wait retry_timeout wal_sender_timeout fence_delay early"
 )
 Commit = collections.namedtuple("Commit", "time writer row host waited")
 Span = collections.namedtuple("Span", "start end value")
@@ -64,15 +66,18 @@ def load(path):
 
 
 def timers(history):
-    """Returns the cluster's settings in seconds. The delay of early failover is 0 if it is off."""
+    """Returns the cluster's settings in seconds. The fence's delay is 0 if there is no fence, and
+    `early` says whether it is the short one."""
     config = history["patroni"]
     parameters = config.get("postgresql", {}).get("parameters", {})
+    short = history["fenced"] and config.get("proconsul", {}).get("early_failover", 0)
     return Timers(
         config["ttl"],
         config["loop_wait"],
         config["retry_timeout"],
         int(parameters.get("wal_sender_timeout", "60s").removesuffix("s")),
-        config.get("proconsul", {}).get("early_failover", 0),
+        short or history["fenced"] * (config["ttl"] - config["loop_wait"]),
+        bool(short),
     )
 
 
@@ -169,19 +174,14 @@ def in_switchover(history, host, time):
 
 
 def moves(history):
-    """Counts the changes of the primary by their kind."""
-    entries = [one for one in history["journal"] if one["Kind"] in ("lock-lost", "lock-acquired")]
-    early = [
-        (lost["Node"], acquired["Node"])
-        for lost, acquired in itertools.pairwise(entries)
-        if lost.get("Cause") == "early-failover"
-    ]
+    """Counts the changes of the primary by their kind. In an early failover, a fence has ended the
+    lock."""
+    ends = [time for time, _, action in history["fences"] if action == "ended"]
     counts = {"switchovers": 0, "early failovers": 0, "other failovers": 0}
     for old, new in itertools.pairwise(primaries(history)):
         if old.value == new.value:
             continue
-        if (old.value, new.value) in early:
-            early.remove((old.value, new.value))
+        if any(old.end - OBSERVATION <= time <= new.start + OBSERVATION for time in ends):
             counts["early failovers"] += 1
         elif in_switchover(history, old.value, old.end):
             counts["switchovers"] += 1

@@ -2,8 +2,8 @@
 import datetime
 import itertools
 
-from failovers import OBSERVATION
 from history import (
+    OBSERVATION,
     RECONNECTING_WRITER,
     SHORTEST_PAUSE,
     WRITERS,

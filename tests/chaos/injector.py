@@ -144,6 +144,8 @@ class Injector:
 
     def perform(self, planned):
         """An event waits while another one is in its way, but still ends at its planned time."""
+        if planned.get("program") == "fence" and not self.observer.history["fenced"]:
+            return
         time.sleep(max(0, planned["at"] - self.observer.now()))
         for delay in range(max(1, int(planned["seconds"]))):
             spared = self.resolve("primary", 0) if planned["kind"] == "replace" else ()
@@ -191,10 +193,12 @@ class Injector:
 
     def allow_exits(self):
         """Only Proconsul is under test, and a fault may end any other program. Like check_crashes,
-        this allows its agent an error only if its disk has been full."""
+        this allows its agent an error only if its disk has been full, and its fence none."""
         is_peer = self.observer.history["product"] in PEERS
         for host in self.site.hosts:
             for program, process in list(host.programs.items()):
+                if program == "fence":
+                    continue
                 if program != "agent" or is_peer or self.has_streaming_agent(host):
                     process.expect_exit(*range(-signal.SIGSYS, 256))
                 elif host in self.filled:
@@ -402,6 +406,12 @@ class Injector:
             self.post(event, host, "/restart", {})
             return
         self.terminate(host, event["program"])
+        self.site.start_again(host, event["program"])
+
+    def stop(self, event, hosts):
+        (host,) = hosts
+        self.terminate(host, event["program"])
+        time.sleep(event["seconds"])
         self.site.start_again(host, event["program"])
 
     def terminate(self, host, program):

@@ -1,8 +1,8 @@
 """Checks the primary's name on every agent, and behind the application's dnsmasq."""
 import itertools
 
-from contact import MACHINE_KINDS, SEVERE, Contact, hinders, periods, stops
-from failovers import blocks_loop, events_on
+from contact import MACHINE_KINDS, SEVERE, Contact, events_on, hinders, periods, stops
+from failovers import blocks_loop
 from history import (
     DNS_PERIOD,
     WRITE_PERIOD,

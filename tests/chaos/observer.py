@@ -6,8 +6,10 @@ import base64
 import collections
 import contextlib
 import http.client
+import itertools
 import json
 import os
+import re
 import socket
 import subprocess
 import time
@@ -29,6 +31,7 @@ BULK_WRITE = "SELECT pg_logical_emit_message(true, 'load', repeat('x', 256 * 102
 # Patroni sets cluster_name to its scope. A copy has a setting of its own in its data directory.
 ROLE_AND_IDENTITY = """SELECT pg_is_in_recovery(),
 coalesce(current_setting('chaos.origin', true), current_setting('cluster_name'))"""
+FENCE_ACTION = r"stopping PostgreSQL.*?reason=(\w+)|ending the lock"
 
 
 def until_next(period):
@@ -108,6 +111,8 @@ class Observer:
         for member in self.site.databases:
             spawn_thread(self.watch_role, member)
             RecordingInserter(self, "local", lambda one=member: self.connect_locally(one)).start()
+            if self.history["fenced"]:
+                spawn_thread(self.watch_fence, member)
         if self.history["schedule"]["settings"]["busy"]:
             spawn_thread(self.keep_primary_busy)
         if self.site.second:
@@ -253,14 +258,22 @@ class Observer:
                 self.roles[member] = role
             sleep_to_next(WRITE_PERIOD)
 
+    def watch_fence(self, member):
+        """Follows the log, whose own times would be wrong after a step of the host's clock."""
+        with open(member.fence.process.log_path, encoding="utf-8", errors="replace") as log:
+            while True:
+                for reason in re.findall(FENCE_ACTION, log.read()):
+                    self.record("fences", member.name, reason or "ended")
+                sleep_to_next(WRITE_PERIOD)
+
     def watch_scheduler(self):
-        """Records for how long an agent was runnable without getting a CPU. A process that the
-        schedule has stopped is not runnable, so only the test machine can cause this."""
+        """Records for how long an agent or a fence was runnable without getting a CPU. A process
+        that the schedule has stopped is not runnable, so only the test machine can cause this."""
         before = {}
         while True:
             sleep_to_next(2)
-            waited, agents = {}, [host.programs.get("agent") for host in self.site.hosts]
-            for pid in (agent.pid for agent in agents if agent):
+            waited, pairs = {}, itertools.product(self.site.hosts, ("agent", "fence"))
+            for pid in (host.programs[name].pid for host, name in pairs if name in host.programs):
                 with contextlib.suppress(OSError), open("/proc/%d/schedstat" % pid, "rb") as file:
                     waited[pid] = int(file.read().split()[1]) / 1e9
             longest = max((waited[pid] - before.get(pid, waited[pid]) for pid in waited), default=0)

@@ -41,6 +41,9 @@ def rows(history):
         values = {"primary": host, "standby": "standby", "down": None}
         roles = [span._replace(value=values[span.value]) for span in role_spans(history, host)]
         yield "PostgreSQL on " + host, roles
+    for host in history["databases"] if history["fenced"] else ():
+        actions = [(time, action) for time, name, action in history["fences"] if name == host]
+        yield "fence on " + host, [Span(at, at + WRITE_PERIOD, action) for at, action in actions]
     if schedules.has_changes(history["schedule"]):
         for host, timeline in identity_spans(history).items():
             yield "another database on " + host, [span for span in timeline if span.value != OWN]

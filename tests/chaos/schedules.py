@@ -19,6 +19,10 @@ The ranges of seeds differ as follows:
   with the other version of Patroni.
 - The 7000s have a switchover, and 40 s later a second one or the loss of the new primary. Most
   define a service for each role in files.
+- The 8000s would have two primaries without a fence, or need it for a failover: the primary's
+  Patroni fails, or its host is cut off or paused, for longer than the ttl.
+- The 8000s and the seeds from 10000 on have up to two faults of a fence, in addition to their other
+  events. Half of those begin within seconds of another event.
 """
 import random
 
@@ -70,6 +74,8 @@ CHANGES_END = 36  # seconds
 BLACKOUTS = range(5000, 6000)
 # These seeds change the primary twice, and have no other fault.
 IN_A_ROW = range(7000, 8000)
+# These seeds begin with a fault that would cause a second primary or a long pause without a fence.
+FENCING = range(8000, 9000)
 BLACKOUTS_AT_RANDOM, BLACKOUT_WEIGHT = 10000, 3
 
 # A schedule that is written by hand changes some of these settings.
@@ -329,6 +335,38 @@ def generate_in_a_row(seed):
     return {"seed": seed, "settings": settings, "events": events}
 
 
+def draw_lost_primary(rng):
+    cut = {"kind": "cut", "peer_role": "everyone", "direction": "both", "port": None}
+    faults = rng.choice(
+        [
+            [{"kind": "kill", "program": "patroni"}],
+            [{"kind": "pause", "program": "patroni"}],
+            [{"kind": "kill", "program": "patroni"}, {"kind": "kill", "program": "agent"}],
+            [{"kind": "kill", "program": "patroni"}, cut],
+            [{"kind": "pause", "program": "host"}],
+            [cut],
+        ]
+    )
+    common = {"at": 8, "seconds": rng.randint(50, 60), "role": "primary", "pick": 0}
+    return [fault | common for fault in faults]
+
+
+def draw_fence_fault(rng, others):
+    """A fence that is killed for half a second is one that systemd restarts."""
+    kind = rng.choice(["kill", "kill", "pause", "stop", "restart"])
+    at = rng.uniform(2, LAST_START)
+    if rng.random() < 0.5:
+        at = max(1, rng.choice(others)["at"] + rng.uniform(-6, 3))
+    seconds = min(rng.uniform(*rng.choice(DURATIONS + MORE_DURATIONS)), LAST_END - at)
+    event = {"kind": kind, "program": "fence", "at": round(at, 1), "seconds": round(seconds, 1)}
+    event.update(role=rng.choice(["primary", "primary", "standby", "replica"]), pick=0)
+    if kind == "restart":
+        event.update(seconds=0)
+    if kind == "kill" and rng.random() < 0.5:
+        event.update(supervised=True, seconds=RESTART_DELAY)
+    return event
+
+
 def seeds_of_commit(digest, count):
     """Returns seeds for random schedules, which nobody can know before the commit exists."""
     first = BLACKOUTS_AT_RANDOM + int(digest[:10], 16)
@@ -366,18 +404,17 @@ def generate(seed):
             weights[kind] = 0
     if seed in CUT_OFF:
         events = sorted(draw_cut_off(rng) + events[1:3], key=lambda event: event["at"])
+    if seed in FENCING:
+        events = draw_lost_primary(rng) + events[-1:]
     for event in events:
         kills_agent = event["kind"] == "kill" and event["program"] == "agent"
-        if seed >= SUPERVISED and kills_agent and rng.random() < 2 / 3:
+        if seed >= SUPERVISED and seed not in FENCING and kills_agent and rng.random() < 2 / 3:
             event.update(supervised=True, seconds=RESTART_DELAY)
+    # These draws come last, so that a seed keeps its other events.
+    if seed in FENCING or seed >= BLACKOUTS_AT_RANDOM:
+        events += [draw_fence_fault(rng, events) for _ in range(rng.choice([0, 1, 1, 2, 2]))]
+        events.sort(key=lambda event: event["at"])
     return {"seed": seed, "settings": settings, "events": events}
-
-
-def allows_early_failover(schedule):
-    settings = schedule["settings"]
-    if has_changes(schedule):
-        return False
-    return settings["replication"] in ("sync", "strict") and not settings["installed_patroni"]
 
 
 def has(schedule, *kinds):

@@ -2,8 +2,18 @@
 import collections
 import re
 
-from contact import CATCH_UP, DISK_KINDS, LINK_KINDS, RECOVERY, Contact, stops, voting_again
-from failovers import blocks_loop, covered, events_on
+from contact import (
+    CATCH_UP,
+    DISK_KINDS,
+    LINK_KINDS,
+    RECOVERY,
+    Contact,
+    covered,
+    events_on,
+    stops,
+    voting_again,
+)
+from failovers import blocks_loop
 from history import (
     RECONNECTING_WRITER,
     STATUS_PERIOD,

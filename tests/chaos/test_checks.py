@@ -9,6 +9,8 @@ import yaml
 import campaign
 import checks
 import downtime
+import experiment
+import fences
 import history
 import identities
 import incidents
@@ -17,7 +19,7 @@ import schedules
 import statuses
 from changes import ChangeInjector
 from harness import BINARY, ROOT, run_program
-from harness.database import DNSMASQ, PGBOUNCER, RECOMMENDED
+from harness.database import DNSMASQ, GENERATED_DELAY, PGBOUNCER, RECOMMENDED
 from harness.sources import blocks
 from harness.topics.deployment import TIMING
 from harness.topics.isolation import FAILURES_FILE
@@ -28,7 +30,8 @@ HOSTS = DATABASES + ["app"]
 MOVE, END = 40, 130
 PLANNED = {"kind": "cut", "at": 2, "seconds": 73}
 OK = ("ok", "ok", "")
-EARLY = {"proconsul": {"early_failover": 5}}
+FENCED = RECOMMENDED | {"fenced": True, "proconsul": {"early_failover": GENERATED_DELAY}}
+SHORT = {"fenced": True, "failsafe_mode": True, "proconsul": {"early_failover": 6}}
 
 
 def event(kind, hosts, start=10, end=MOVE, **details):
@@ -45,7 +48,7 @@ def link(kind, host, peers, port=None, direction="both", **details):
     return event(kind, host, peers=peers.split(), port=port, direction=direction, **details)
 
 
-def failover(*events, pause=0, product="proconsul", **patroni):
+def failover(*events, pause=0, product="proconsul", fenced=False, **patroni):
     """Returns a history of three combined hosts, in which pg2 takes over from pg1. By default, the
     reason is a switchover."""
 
@@ -63,6 +66,7 @@ def failover(*events, pause=0, product="proconsul", **patroni):
         "patroni": TIMING | patroni,
         "leaders": [[0, "pg3"]],
         "product": product,
+        "fenced": fenced,
         "hosts": HOSTS,
         "servers": DATABASES,
         "databases": DATABASES,
@@ -217,20 +221,129 @@ def stay_writable(record, seconds):
     return record
 
 
-def test_two_primaries_need_a_patroni_that_cannot_act():
+def test_without_a_fence_two_primaries_need_a_patroni_that_cannot_act():
     assert_fails(stay_writable(failover(), 80), "pg1 and pg2 were both writable from 40.0")
     record = stay_writable(failover(event("pause", "pg1", end=115, program="patroni")), 80)
     assert_passes(record)
     assert campaign.all_figures(record)["seconds with two primaries"] == 80
     record["events"][0]["end"] = 50
-    assert_fails(record, "both writable from 73.0")
+    assert_fails(record, "both writable from 75.0")
 
 
-def test_early_failover_allows_a_short_overlap():
-    cut = link("cut", "pg1", "pg2 pg3 app", start=33, end=120)
-    assert_passes(stay_writable(failover(cut, **EARLY), 13))
-    assert_fails(stay_writable(failover(cut, **EARLY), 20), "both writable from 58.0")
-    assert_fails(stay_writable(failover(cut), 13), "both writable from 40.0")
+DEAD_PATRONI = event("kill", "pg1", 2, 115, program="patroni")
+ISOLATION = link("cut", "pg1", "pg2 pg3 app", start=21, end=120)
+
+
+def fence_fault(kind, host, start, end):
+    return event(kind, host, start, end, program="fence")
+
+
+@pytest.mark.parametrize(
+    "faults",
+    [
+        [DEAD_PATRONI],
+        [DEAD_PATRONI | {"kind": "pause"}],
+        [DEAD_PATRONI, ISOLATION],
+        [DEAD_PATRONI, fence_fault("kill", "pg2", 2, 115)],
+        [DEAD_PATRONI, fence_fault("kill", "pg1", 2, 30)],
+        [DEAD_PATRONI, fence_fault("stop", "pg1", 5, 15), ISOLATION],
+        [ISOLATION],
+        [ISOLATION, fence_fault("kill", "pg1", 15, 115)],
+        [ISOLATION, fence_fault("stop", "pg1", 20, 115)],
+        [ISOLATION, event("maintenance", "pg1", 2, 15)],
+    ],
+)
+def test_a_fenced_cluster_never_has_two_primaries(faults):
+    assert_passes(failover(*faults, **FENCED))
+    record = stay_writable(failover(*faults, **FENCED), 0.25)
+    assert_fails(record, "both writable from 40.0")
+    assert campaign.all_figures(record)["seconds with two primaries"] == 0.25
+
+
+@pytest.mark.parametrize(
+    "limit, faults, seconds",
+    [
+        (fences.PAUSED_MACHINE, [event("pause", "pg1", 10, 40, program="host")], 2),
+        (fences.DEAD_FENCE, [ISOLATION, fence_fault("kill", "pg1", 20, 115)], 18),
+        (fences.NO_GUARD, [DEAD_PATRONI, fence_fault("pause", "pg1", 30, 60)], 22),
+        (fences.END_OF_PAUSE, [ISOLATION | {"end": 50}, event("maintenance", "pg1", 2, 30)], 28),
+    ],
+)
+def test_each_limit_of_the_fence_is_bounded_and_counted_apart(limit, faults, seconds):
+    record = stay_writable(failover(*faults, **FENCED), seconds)
+    assert not list(fences.check_single_primary(record))
+    counted = {name: value for name, value in fences.figures(record).items() if value}
+    assert counted == {"two primaries while " + limit: seconds}
+    assert list(fences.check_single_primary(stay_writable(record, seconds + 0.5)))
+    record["final"]["rows"].pop()
+    assert "synchronous commits are lost" in checks.evaluate(record)[1][0]
+
+
+def test_a_withdrawn_fence_counts_as_down_until_it_reaches_the_servers():
+    record = failover(DEAD_PATRONI, fence_fault("stop", "pg1", 5, 25), ISOLATION, **FENCED)
+    assert fences.figures(stay_writable(record, 30))["two primaries while " + fences.NO_GUARD] == 30
+
+
+NO_SERVERS = link("cut", "pg1", "pg2 pg3", port=8300, start=20, end=60)
+NO_DISKS = event("freeze", "pg1 pg2 pg3", 20, 60)
+NO_PROMISES = link("cut", "pg1", "pg3", port=8008, start=20, end=60)
+
+
+@pytest.mark.parametrize(
+    "faults, justified, needless",
+    [
+        ([ISOLATION], True, 0),
+        ([NO_SERVERS, NO_PROMISES], True, 0),
+        ([NO_SERVERS, fence_fault("kill", "pg3", 20, 60)], True, 1),
+        ([NO_SERVERS, fence_fault("stop", "pg3", 21, 60)], True, 1),
+        ([NO_DISKS, NO_PROMISES], True, 1),
+        ([ISOLATION | {"start": 38}, fence_fault("pause", "pg1", 20, 39)], True, 1),
+        ([ISOLATION | {"start": 28}], False, None),
+        ([NO_SERVERS], False, None),
+        ([NO_DISKS], False, None),
+        ([NO_PROMISES], False, None),
+        ([NO_SERVERS, NO_PROMISES | {"kind": "refuse"}], False, None),
+        ([NO_SERVERS, fence_fault("stop", "pg3", 10, 60)], False, None),
+        ([fence_fault("pause", "pg1", 10, 40)], False, None),
+    ],
+)
+def test_a_lease_ends_only_without_the_servers_and_a_member(faults, justified, needless):
+    record = failover(*faults, **FENCED) | {"fences": [[MOVE, "pg1", "lease"]]}
+    assert any(fences.check_stops(record)) is not justified
+    assert fences.figures(record)["stops by a fence"] == 1
+    if justified:
+        assert fences.figures(record)["needless stops by a fence"] == needless
+
+
+@pytest.mark.parametrize("reason", ["succeeded", "abandoned"])
+def test_a_fence_must_not_stop_the_holder_for_another_reason(reason):
+    stop = {"fences": [[MOVE, "pg1", reason]]}
+    assert_passes(failover(DEAD_PATRONI, **FENCED) | stop)
+    assert_fails(steady(DEAD_PATRONI, **FENCED) | stop, "the fence stopped pg1 at 40.0 s")
+
+
+@pytest.mark.parametrize("kind", ["kill", "pause", "stop", "restart"])
+@pytest.mark.parametrize("host", ["pg1", "pg2"])
+def test_a_broken_fence_excuses_no_failover_and_no_pause(kind, host):
+    fault = fence_fault(kind, host, 10, 60)
+    assert_fails(failover(fault, **FENCED), "pg1 ceased to be the primary at 40.0 s")
+    assert_fails(steady(fault, pause=3, **FENCED), "no writes from 39.0")
+
+
+def test_a_broken_fence_adds_one_delay_to_a_failover():
+    dead = fence_fault("kill", "pg2", 30, 100)
+    for fault, allowed in (
+        (event("switchover", "pg1", 39), 26),
+        (event("power", "pg1", 39, 120), 72),
+    ):
+        assert_passes(failover(fault, dead, pause=allowed, **FENCED))
+        assert_fails(failover(fault, dead, pause=allowed + 3, **FENCED), "no writes from 39.0")
+        assert_fails(failover(fault, pause=allowed, **FENCED), "no writes from 39.0")
+
+
+def test_a_fence_must_not_exit():
+    record = failover(**FENCED) | {"exits": [[5, "pg3", "fence", 1]]}
+    assert_fails(record, "the fence of pg3 exited with status 1")
 
 
 SWITCHOVER = event("switchover", "pg1", 39)
@@ -340,9 +453,9 @@ def test_a_justified_failover_passes(case):
 def test_the_reasons_follow_patronis_timers():
     short, long = [link("cut", "pg1", "pg2 pg3", start=start) for start in (34.5, 30)]
     assert_fails(failover(short), "without a reason")
-    assert_passes(failover(short, **EARLY))
-    assert_fails(failover(short | {"port": 8300}, **EARLY), "without a reason")
-    assert_fails(failover(event("power", "pg2 pg3", 35), **EARLY), "without a reason")
+    assert_passes(failover(short, **SHORT))
+    assert_fails(failover(short | {"port": 8300}, **SHORT), "without a reason")
+    assert_fails(failover(short, **FENCED), "without a reason")
     assert_passes(failover(long))
     assert_fails(failover(long, ttl=60, retry_timeout=20), "without a reason")
     frozen = event("pause", "pg1", start=20, program="postgres")
@@ -361,7 +474,8 @@ def test_a_restart_of_postgresql_must_keep_the_lock():
     [
         (failover, event("switchover", "pg1", 39), {}, 5, 74),
         (failover, event("power", "pg1", 39, 120), {}, 35, 55),
-        (failover, event("power", "pg1", 39, 120), EARLY, 10, 30),
+        (failover, event("power", "pg1", 39, 120), SHORT, 10, 30),
+        (failover, event("power", "pg1", 39, 120), FENCED, 30, 35),
         (failover, link("cut", "pg1", "pg2 pg3 app", start=32, end=120), {}, 35, 55),
         (failover, event("kill", "pg1", 30, 120, program="agent"), {}, 35, 55),
         (steady, event("power", "pg2", 39, 120), {}, 37, 50),
@@ -573,13 +687,10 @@ def test_a_primary_without_the_lock_needs_a_name_too():
     assert names.name_seconds(record) == (0, 10)
 
 
-def test_the_journal_identifies_an_early_failover():
-    record = failover(event("power", "pg1"), **EARLY)
+def test_a_failover_is_early_if_a_fence_has_ended_the_lock():
+    record = failover(event("power", "pg1"), **FENCED) | {"fences": [[20, "pg3", "ended"]]}
     assert history.moves(record)["other failovers"] == 1
-    record["journal"] = [
-        {"Kind": "lock-lost", "Cause": "early-failover", "Node": "pg1"},
-        {"Kind": "lock-acquired", "Node": "pg2"},
-    ]
+    record["fences"].append([MOVE, "pg3", "ended"])
     assert history.moves(record) == {"switchovers": 0, "early failovers": 1, "other failovers": 0}
 
 
@@ -691,26 +802,24 @@ def test_with_a_streaming_agent_wrong_names_are_compared_with_consuls(tmp_path):
 
 
 def test_the_totals_of_the_first_runs_are_judged(tmp_path):
-    products = ["proconsul", "early", "consul"]
+    products = ["proconsul", "consul"]
 
-    def seed(name, ours, theirs, pause=5):
+    def seed(name, ours, theirs):
         result = campaign.Seed(tmp_path / name, 1, products, repeat="none")
-        for product in result.products[:-1]:
-            add_run(result, ours(event("power", "pg1"), product=product, pause=pause))
+        add_run(result, ours(event("power", "pg1"), pause=5))
         add_run(result, theirs(event("power", "pg1"), product="consul", pause=9))
         return result
 
     def complaints(seeds):
         return list(campaign.check_totals(seeds, products))
 
-    equal, slow = seed("equal", failover, failover), seed("slow", steady, steady, pause=7)
+    equal = seed("equal", failover, failover)
     worse, better = seed("worse", failover, steady), seed("better", steady, failover)
     assert complaints(10 * [equal] + 4 * [worse])[0].endswith(
         "14 other failovers, but 10 with Consul"
     )
     assert complaints(20 * [equal] + 28 * [worse] + 20 * [better])
     assert complaints(60 * [equal] + 4 * [worse] + 3 * [better]) == []
-    assert "is 0.80 of Consul's" in complaints(60 * [slow])[0]
 
 
 def test_the_seeds_that_cut_agents_off_have_their_own_totals(tmp_path):
@@ -777,12 +886,12 @@ def test_the_summary_has_both_configurations_of_consul_in_each_layout(tmp_path):
     add_run(incomplete, steady(power, product="consul-defaults") | {"cpu_waits": [[10, 1.5]]})
     (incomplete.directory / "consul-defaults-2").mkdir()
     assert campaign.summary(seeds, products).splitlines()[2:] == [
-        "| **Database hosts are the servers (2)** | | | | | | | | | |",
-        "| Consul with `min_quorum` | 60 | 30 | 0 | 0 | 0 | 0 | 0 | 0 | 0 |",
-        "| Consul without `min_quorum` | 20 | 10 | 0 | 0.5 | 10 | 2 | 2 | 0 | 0 |",
-        "| **Dedicated servers (1)** | | | | | | | | | |",
-        "| Consul with `min_quorum` | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 |",
-        "| Consul without `min_quorum` | 91 | 91 | 0 | 0 | 0 | 0 | 0 | 1 | 2 |",
+        "| **Database hosts are the servers (2)** | | | | | | | | | | |",
+        "| Consul with `min_quorum` | 60 | 30 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 |",
+        "| Consul without `min_quorum` | 20 | 10 | 0 | 0.5 | 10 | 0 | 2 | 2 | 0 | 0 |",
+        "| **Dedicated servers (1)** | | | | | | | | | | |",
+        "| Consul with `min_quorum` | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 |",
+        "| Consul without `min_quorum` | 91 | 91 | 0 | 0 | 0 | 0 | 0 | 0 | 1 | 2 |",
     ]
 
 
@@ -811,6 +920,33 @@ def test_the_schedules_are_repeatable_and_use_every_kind_of_event():
         one["kind"] for seed in range(1000, 1060) for one in schedules.generate(seed)["events"]
     }
     assert kinds == {*schedules.WEIGHTS, *schedules.MORE_WEIGHTS} <= set(vars(Injector))
+
+
+def test_new_seeds_have_each_fault_of_each_members_fence():
+    def faults(seeds):
+        events = [one for seed in seeds for one in schedules.generate(seed)["events"]]
+        return {(one["kind"], one["role"]) for one in events if one.get("program") == "fence"}
+
+    kinds, roles = ("kill", "pause", "stop", "restart"), ("primary", "standby", "replica")
+    assert faults(range(10000, 10100)) == {(kind, role) for kind in kinds for role in roles}
+    assert faults(range(8000, 8100)) == faults(range(10000, 10100))
+    assert not faults(range(1, 8000, 7)) and set(kinds) <= set(vars(Injector))
+
+
+@pytest.mark.parametrize(
+    "seed, job, fenced",
+    [
+        (1001, {}, True),
+        (1001, {"product": "previous"}, False),
+        (1001, {"product": "consul"}, False),
+        (1001, {"streaming_agent": "consul"}, False),
+        (4001, {}, False),
+        (6001, {}, False),
+    ],
+)
+def test_a_cluster_is_fenced_wherever_it_can_be(seed, job, fenced):
+    common = {"product": "proconsul", "patroni": "recommended", "delay": GENERATED_DELAY}
+    assert experiment.is_fenced(common | job | {"schedule": schedules.generate(seed)}) is fenced
 
 
 def test_each_schedule_with_a_load_balancer_exists_for_both_versions_of_patroni():

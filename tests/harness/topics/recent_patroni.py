@@ -1,5 +1,5 @@
-"""Provides Debian 13's Patroni, because Debian 12's is too old for early failover. It runs with the
-Python libraries of the installed package."""
+"""Provides Debian 13's Patroni, because Debian 12's lacks newer features such as the quorum mode.
+It runs with the Python libraries of the installed package."""
 import contextlib
 import os
 import subprocess

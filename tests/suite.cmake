@@ -458,10 +458,10 @@ proconsul_test(static_rhel_8 dist uncounted COST 400 NEEDS build_dist
 # --- a build with the compiler and the libraries of RHEL 9 ---
 proconsul_test(build_rhel_9 release uncounted COST 400 COMMAND sh tests/platforms/rhel_9.sh)
 
-# --- early failover, and federation with real Consul ---
-set(early_failover_scenarios tests/bench/early-failover --parallel 2
-    --only host-dies,host-cut,agent-dies,patroni-upgrade,cut-8s-async,new-connections-fail,sync-write-in-flight)
-proconsul_test(early_failover_scenarios release COMMAND ${early_failover_scenarios})
+# --- incidents of a fenced cluster, and federation with real Consul ---
+set(fenced_incidents tests/bench/incidents --parallel 2 --settings generated
+    --only dies,cut-12,cut-30,agent-down,patroni-dead,patroni-down,no-new-connections)
+proconsul_test(fenced_incidents release COMMAND ${fenced_incidents} ${PROGRAM})
 set(datacenters ${PYTEST} tests/conformance/test_datacenters.py)
 proconsul_test(consul_secondary release consul uncounted
                COMMAND sh -uc [[DC2_BINARY=$CONSUL_BINARY "$@"]] sh ${datacenters})
@@ -504,8 +504,8 @@ proconsul_current_test(e2e/dns/test_dns_recipes 70 -k PgBouncer)
 set_tests_properties(current_dns_recipes PROPERTIES FIXTURES_REQUIRED unpack_resolvers)
 proconsul_current_test(e2e/dns/test_dns_cookies 60 -m deep)
 # Early failover
-proconsul_test(current_early_failover_scenarios current COST 300
-               COMMAND sh tests/platforms/current.sh all ${early_failover_scenarios})
+proconsul_test(current_fenced_incidents current COST 300
+               COMMAND sh tests/platforms/current.sh all ${fenced_incidents} ${PROGRAM})
 # The status
 proconsul_current_test(e2e/diagnostics/test_prediction_live 260 -k "scenes_with_patroni_4 or one_name")
 proconsul_current_test(e2e/diagnostics/test_evidence_patroni 400 -k "not without")

@@ -2,18 +2,25 @@
 import collections
 import contextlib
 import functools
+import math
 import signal
 import time
 
 from harness.database import EXPECTED
 from harness.host import send_signal
+from harness.patroni import require
 from harness.topics.deployment import PROGRAMS, poll
 
 # A pause may still begin until `seconds` after the fault's start. With `on_leader`, the primary's
-# host is the Raft leader. `needs` is the layout or the replication without which it cannot happen.
+# host is the Raft leader. `needs` is the layout, the replication or the fence without which it
+# cannot happen. A fenced cluster must keep its primary if its delay is at least `harmless_from`.
+# The fence's documented limits allow it two primaries for `overlap` seconds.
 Incident = collections.namedtuple(
-    "Incident", "fault seconds on_leader needs", defaults=(3, False, None)
+    "Incident",
+    "fault seconds on_leader needs harmless_from overlap",
+    defaults=(3, False, None, math.inf, 0),
 )
+RESUME_S = 1.5  # The fence of a machine that resumes has a grace period, and must then be observed.
 
 
 def dies(site):
@@ -24,8 +31,9 @@ def boot_at(site, seconds, hosts):
     """All agents start before any Patroni does."""
     site.sleep_until(seconds)
     for host in hosts:
+        host.lose_memory()
         host.reconnect()
-    for program in ("agent", "patroni"):
+    for program in ("agent", "fence", "patroni"):
         for host in hosts:
             if program in host.programs:
                 site.start_again(host, program)
@@ -89,16 +97,23 @@ def finish_shutdown(site):
     dies(site)
 
 
-def shuts_down(site):
-    """Patroni stops before the agent, as with the packaged units."""
-    site.old.process.stop(30)
+def stop_fence_and_agent(site):
+    """The fence's unit stops before the agent's."""
+    if site.fenced:
+        site.old.fence.stop()
     site.old.agent.process.terminate()
+
+
+def shuts_down(site):
+    """Patroni stops first, as with the packaged units."""
+    site.old.process.stop(30)
+    stop_fence_and_agent(site)
     finish_shutdown(site)
 
 
 def shuts_down_unordered(site):
-    site.old.agent.process.terminate()
     site.old.process.terminate()
+    stop_fence_and_agent(site)
     finish_shutdown(site)
 
 
@@ -153,8 +168,141 @@ def is_cut_while_servers_restart(site):
         restart_agents(site, other_servers(site), until=0)
 
 
-def servers_are_down(site):
-    restart_agents(site, [server.host for server in site.servers], until=40)
+def servers_are_down(seconds, site):
+    restart_agents(site, [server.host for server in site.servers], until=seconds)
+
+
+def agent_is_down(site):
+    restart_agents(site, [site.old.host], until=50)
+
+
+def leading_replica_dies(site):
+    """The primary loses the Raft leader and a member's promises at once."""
+    site.power_off(site.raft_leader().host)
+
+
+def filtered(site, hosts, rule, seconds):
+    for host in hosts:
+        host.filter(rule)
+    site.sleep_until(seconds)
+    for host in hosts:
+        host.filter()
+
+
+def loses_packets(site):
+    filtered(site, site.hosts, "iifname eth0 numgen random mod 100 < 20 drop", 45)
+
+
+def new_connections_fail(site):
+    """Existing connections work, as with a full table of tracked connections."""
+    filtered(site, [site.old.host], "tcp dport { 5432, 8008 } tcp flags syn drop", 25)
+
+
+def link_to_standby_is_cut(site):
+    site.old.host.block(site.standby.host)
+    site.standby.host.block(site.old.host)
+    site.sleep_until(25)
+    site.old.host.reconnect()
+    site.standby.host.reconnect()
+
+
+def is_cut_while_paused(site):
+    site.cluster.configure(pause=True)
+    require("the pause", lambda: all("PAUSE:" in member.log() for member in site.databases))
+    site.begin_fault()
+    is_cut(22, site)
+
+
+def resumes_while_cut(site):
+    pids = site.old.host.pids(*PROGRAMS)
+    with cut_off(site, site.old.host, 55):
+        send_signal(pids, signal.SIGSTOP)
+        site.sleep_until(45)
+        send_signal(pids, signal.SIGCONT)
+
+
+# --- Patroni fails, and PostgreSQL keeps running ---
+
+
+def patroni_dies(site):
+    site.old.process.kill()
+
+
+def patroni_freezes(site):
+    site.old.process.pause()
+
+
+def patroni_and_agent_die(site):
+    site.old.host.kill("agent")
+    patroni_dies(site)
+
+
+def patroni_dies_in_cut(site):
+    patroni_dies(site)
+    site.old.host.cut()
+
+
+def patroni_is_down(seconds, site):
+    patroni_dies(site)
+    site.sleep_until(seconds)
+    site.old.start()
+
+
+def patroni_and_servers_are_down(site):
+    patroni_dies(site)
+    servers_are_down(30, site)
+    site.old.start()
+
+
+def patroni_has_no_successor(site):
+    for member in (site.standby, site.other):
+        member.set_tags(nofailover=True)
+    site.wait_for_phase(0.5, cycles=2)
+    site.begin_fault()
+    patroni_is_down(50, site)
+
+
+# --- a fence fails ---
+
+
+def fence_is_down(site):
+    site.old.fence.kill()
+    site.sleep_until(25)
+    site.old.fence.start()
+
+
+def fence_freezes(site):
+    site.old.fence.pause()
+    site.sleep_until(25)
+    site.old.fence.resume()
+
+
+def fence_dies_before_cut(seconds, site):
+    site.old.fence.kill()
+    time.sleep(seconds)
+    site.begin_fault()
+    is_cut(45, site)
+
+
+def dies_without_successors_fence(site):
+    site.standby.fence.kill()
+    dies(site)
+
+
+def servers_and_a_fence_are_down(site):
+    site.other.fence.kill()
+    servers_are_down(25, site)
+
+
+def harmless(fault, seconds, **more):
+    return Incident(fault, seconds, harmless_from=0, **more)
+
+
+def interruption(fault, seconds, overlap):
+    """A lease is up to 1.5 s shorter than the delay, and the first response can take as long."""
+    return Incident(
+        functools.partial(fault, seconds), seconds + 12, harmless_from=seconds + 3, overlap=overlap
+    )
 
 
 ORDINARY = {
@@ -179,16 +327,44 @@ CONTROLS = {
     "standby-agent": Incident(standby_agent_restarts, 35, needs="synchronous"),
     "standby-primary": Incident(standby_dies_before_primary, 23, needs="gitlab"),
     "cut-restart": Incident(is_cut_while_servers_restart, 30),
-    "servers-down": Incident(servers_are_down, 55),
-} | {
-    "%s-%d" % (name, seconds): Incident(functools.partial(fault, seconds), seconds + 12)
-    for name, fault in (("cut", is_cut), ("freeze", freezes))
-    for seconds in (6, 12, 18, 30, 45)
+    "servers-down": harmless(functools.partial(servers_are_down, 40), 55),
+    "agent-down": harmless(agent_is_down, 62),
+    "leading-replica-dies": harmless(leading_replica_dies, 22, needs="tutorial"),
+    "packet-loss": harmless(loses_packets, 47),
+    "no-new-connections": harmless(new_connections_fail, 30),
+    "standby-link": harmless(link_to_standby_is_cut, 35, needs="synchronous"),
+    "paused": harmless(is_cut_while_paused, 30),
+    "resume": Incident(resumes_while_cut, 58, overlap=RESUME_S),
 }
-INCIDENTS = ORDINARY | CONTROLS
+for length in (6, 12, 18, 30, 45):
+    CONTROLS["cut-%d" % length] = interruption(is_cut, length, 0)
+    CONTROLS["freeze-%d" % length] = interruption(freezes, length, RESUME_S)
+# Without a fence, the first four have two primaries from the lock's expiry to the run's end.
+PATRONI = {
+    "patroni-dead": Incident(patroni_dies, 55),
+    "patroni-frozen": Incident(patroni_freezes, 55),
+    "patroni-agent-dead": Incident(patroni_and_agent_die, 55),
+    "patroni-dead-cut": Incident(patroni_dies_in_cut, 55),
+    "patroni-down": harmless(functools.partial(patroni_is_down, 25), 35),
+    "patroni-servers-down": harmless(patroni_and_servers_are_down, 45),
+    "no-successor": harmless(patroni_has_no_successor, 55),
+}
+FENCE = {
+    "fence-down": harmless(fence_is_down, 30),
+    "fence-frozen": harmless(fence_freezes, 30),
+    "successor-fence-dead": Incident(dies_without_successors_fence),
+    "fence-dead-then-cut": Incident(functools.partial(fence_dies_before_cut, 5), 50),
+    # Patroni demotes the primary within 17 s.
+    "fence-dead-and-cut": Incident(functools.partial(fence_dies_before_cut, 0), 50, overlap=13),
+    "servers-fence-down": Incident(servers_and_a_fence_are_down, 30),
+}
+INCIDENTS = ORDINARY | CONTROLS | PATRONI
+INCIDENTS |= {name: incident._replace(needs="fence") for name, incident in FENCE.items()}
 CUTS = [name for name in CONTROLS if "cut" in name.split("-")]
 GROUPS = {
     "ordinary": list(ORDINARY),
     "cuts": CUTS,
     "others": [name for name in CONTROLS if name not in CUTS],
+    "patroni": list(PATRONI),
+    "fence": list(FENCE),
 }

@@ -11,8 +11,9 @@ import types
 
 import pytest
 
-import failover_scenarios
 import growth_report
+import incident_report
+import incident_site
 import intruder_scenes
 import loads
 import machine
@@ -26,7 +27,7 @@ from harness import BINARY, ROOT, run_program
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 PAGE = pathlib.Path(ROOT, "docs/internals/performance.md")
-QUIET = dict.fromkeys(("failed", "moved", "two", "lost", "lost_synchronous", "stall"), 0)
+QUIET = dict.fromkeys(("failed", "moved", "two", "lost", "lost_synchronous", "stall", "stops"), 0)
 DNSPERF = """
   Queries sent:         1000
   Queries completed:    998 (99.80%)
@@ -347,47 +348,99 @@ def test_the_benchmarks_of_large_sites_load(script, word):
     assert word in help_of(script)
 
 
-@pytest.mark.parametrize(
-    "name, pause, moved, session_ended, lost, passed",
-    [
-        ("host-cut", 8, True, 5.5, {"local": 90, "cancel": 9}, True),
-        ("host-cut", 8, True, 5.5, {"plain": 1}, False),
-        ("host-cut", 29, True, 26, {}, False),
-        ("host-cut", 8, False, 5.5, {}, False),
-        ("cut-3s", 3, False, None, {}, True),
-        ("cut-3s", 9, False, 5.5, {}, False),
-        ("cut-3s", 29, True, 26, {}, False),
-        ("host-cut-async", 29, True, 26, {"plain": 90}, True),
-        ("host-cut-async", 8, True, 5.5, {}, False),
-        ("host-dies-quorum", 29, True, 26, {"app": 1}, False),
-        ("sync-write-in-flight", 40, True, 5.5, {}, True),
-        ("sync-write-in-flight", 10, True, 5.5, {"plain": 130}, False),
-    ],
-)
-def test_the_early_failover_benchmark_evaluates_its_scenarios(
-    name, pause, moved, session_ended, lost, passed
-):
-    outcome = failover_scenarios.Outcome(pause, moved, session_ended, lost)
-    assert failover_scenarios.passes(failover_scenarios.SCENARIOS[name], outcome) is passed
-
-
 def test_the_streaming_outage_benchmark_loads():
     assert "--outage" in help_of("streaming-outage")
 
 
-def test_the_early_failover_benchmark_loads():
-    assert "--deaths" in help_of("early-failover")
+def load_script(name):
+    return runpy.run_path(os.path.join(HERE, name))
 
 
-def incidents_script():
-    return runpy.run_path(os.path.join(HERE, "incidents"))
+def incident_jobs(monkeypatch, *arguments):
+    monkeypatch.setattr(sys, "argv", ["incidents", *arguments])
+    script = load_script("incidents")
+    return list(script["list_jobs"](script["arguments"]()))
+
+
+@pytest.mark.parametrize(
+    "incident, settings, result, violation",
+    [
+        ("dies", "generated", {"moved": True, "lost": 3}, None),
+        ("dies", "patroni", {"lost_synchronous": 1}, "1 synchronous commits are lost"),
+        ("dies", "generated", {"failed": True}, "did not recover"),
+        ("patroni-dead", "patroni", {"two": 15}, None),
+        ("patroni-dead", "generated", {"two": 0.1}, "two primaries"),
+        ("freeze-30", "generated", {"two": 0.6, "moved": True}, None),
+        ("freeze-30", "generated", {"two": 3, "moved": True}, "two primaries"),
+        ("cut-12", "generated", {"moved": True}, "needlessly"),
+        ("cut-12", "short", {"moved": True, "stops": 1}, None),
+        ("servers-down", "short", {"stops": 1}, "needlessly"),
+    ],
+)
+def test_an_incident_fails_if_it_breaks_a_guarantee(
+    monkeypatch, incident, settings, result, violation
+):
+    (job,) = incident_jobs(monkeypatch, BINARY, "--only", incident, "--settings", settings)
+    found = list(incident_report.violations(job, QUIET | result))
+    assert [violation in text for text in found] == [True] * bool(violation)
+
+
+def test_two_primaries_count_only_while_both_respond():
+    new = [10 + n / 5 for n in range(50)]
+    assert incident_site.overlap([[0, 0.2, 9], new]) == 0
+    assert incident_site.overlap([[0, 15], new]) == pytest.approx(0.1)
+    assert incident_site.overlap([[9.5, 10.3, 11.1], new]) == pytest.approx(1.2)
+
+
+def test_the_targets_compare_each_variant_with_its_peer(consul, monkeypatch):
+    jobs = incident_jobs(monkeypatch, BINARY, consul, "--layouts", "tutorial,gitlab")
+    pauses = {"generated": 20, "short": 9, "consul": 40, "consul-defaults": 16}
+    results = [QUIET | {"pause": pauses[job["consul"] or job["settings"]]} for job in jobs]
+    results[[job["incident"] for job in jobs].index("servers-restart")] = None
+    rows = [line.strip("| ").split(" | ") for line in incident_report.targets(jobs, results)[2:]]
+    assert [[row[0].split()[-1], row[1], *row[3:]] for row in rows] == [
+        ["(tutorial)", "20.0", "40.0", "0.50", "≤ 0.5", "yes"],
+        ["(tutorial)", "9.0", "16.0", "0.56", "≤ 0.5", "**no**"],
+        ["(tutorial)", "117.0", "208.0", "0.56", "≤ 0.8", "yes"],
+        ["(gitlab)", "20.0", "40.0", "0.50", "≤ 0.5", "yes"],
+        ["(gitlab)", "9.0", "16.0", "0.56", "≤ 0.5", "**no**"],
+        ["(gitlab)", "20.0", "40.0", "0.50", "≤ 1.15", "yes"],
+        ["(gitlab)", "240.0", "480.0", "0.50", "≤ 0.68", "yes"],
+        ["(gitlab)", "108.0", "192.0", "0.56", "≤ 0.8", "yes"],
+    ]
+
+
+def test_the_incidents_that_a_file_has_are_not_repeated(monkeypatch, tmp_path):
+    options = [BINARY, "--only", "dies", "--results", str(tmp_path / "runs")]
+    runs = [
+        {"job": job, "result": QUIET | {"pause": 7}} for job in incident_jobs(monkeypatch, *options)
+    ]
+    (tmp_path / "runs").write_text("".join(json.dumps(run) + "\n" for run in runs))
+    command = [os.path.join(HERE, "incidents"), *options]
+    assert "| dies tutorial sync | 7.0 | 7.0 |" in run_program(command, check=True).stdout
+    other_phase = run_program([*command, "--phase", "0", "--check"])
+    assert other_phase.returncode == 2 and "not measured" in other_phase.stdout
+    (tmp_path / "runs").write_text("[]")
+    assert "does not contain results" in run_program(command).stderr
+
+
+def test_the_needed_delay_follows_the_slowest_member_in_the_longest_cut_that_patroni_survives():
+    script = load_script("fence")
+    assert script["needed_delay"]([[1, 1.5, 17, 17.5], [1, 17.5]], 9) == 17.5
+    cuts = [{"seconds": 15.5, "kept": True, "needs": 17.5}, {"seconds": 16, "kept": False}]
+    cuts = [cut | {"stall": 0} for cut in cuts]
+    jobs = [{"layout": "tutorial", "phase": 0}]
+    lines, met = script["delay_report"](jobs, [cuts])
+    assert met and lines[2] == "| tutorial, 0 | 15.5 | 16.0 | 17.5 | 0 |"
+    assert lines[-1].startswith("The shortest delay is 18 s")
+    cuts[0]["needs"] = 30
+    assert not script["delay_report"](jobs, [cuts])[1]
 
 
 def test_the_total_of_the_incidents_omits_one_that_a_program_lacks():
-    table = incidents_script()["table"]
     jobs = [{"row": row, "column": column} for row in ("dies", "cut") for column in "aab"]
     runs = [{"pause": 2}, {"pause": 4, "two": 1.5}, {"pause": 9}, {"pause": 1}, None, None]
-    assert table(jobs, [run and QUIET | run for run in runs])[2:] == [
+    assert incident_report.table(jobs, [run and QUIET | run for run in runs])[2:] == [
         "| dies | 3.0, two for 1.5 s | 9.0 |",
         "| cut | 1.0 | not measured |",
         "| total of 1 | 3.0 | 9.0 |",
@@ -395,10 +448,8 @@ def test_the_total_of_the_incidents_omits_one_that_a_program_lacks():
 
 
 def test_the_incidents_are_added_up_for_each_layout_and_configuration(consul, monkeypatch):
-    options = "--only dies,cuts --layouts tutorial,gitlab --settings recommended".split()
-    monkeypatch.setattr(sys, "argv", ["incidents", "ours=" + BINARY, consul, *options])
-    script = incidents_script()
-    jobs = list(script["list_jobs"](script["arguments"]()))
+    options = "--only dies,cuts --layouts tutorial,gitlab --settings generated".split()
+    jobs = incident_jobs(monkeypatch, "ours=" + BINARY, consul, *options)
 
     def result(job):
         case = job["incident"], job["layout"], job["consul"]
@@ -408,20 +459,20 @@ def test_the_incidents_are_added_up_for_each_layout_and_configuration(consul, mo
             return QUIET | {"pause": 1, "moved": True, "two": 1.25, "lost": 3, "stall": 2}
         return QUIET | {"pause": 10}
 
-    lines = script["summary"](jobs, [result(job) for job in jobs])
+    lines = incident_report.summary(jobs, [result(job) for job in jobs])
     assert [line.split("**")[1] for line in lines[2:10:4]] == [
         "tutorial, sync, ordinary (1)",
         "gitlab, sync, ordinary (1)",
     ]
     assert lines[10:] == [
-        "| **tutorial, sync, cuts (7)** |  |  |  |  |  |  |  |",
-        "| ours, recommended | 70 | 0 | 0 | 0 | 0 | 0 | 0 |",
-        "| consul with `min_quorum`, recommended | 70 | 0 | 0 | 0 | 0 | 0 | 0 |",
-        "| consul without `min_quorum`, recommended | 52 | 2 | 2.5 | 6 | 0 | 2 | 0 |",
-        "| **gitlab, sync, cuts (6)** |  |  |  |  |  |  |  |",
-        "| ours, recommended | 60 | 0 | 0 | 0 | 0 | 0 | 0 |",
-        "| consul with `min_quorum`, recommended | 60 | 0 | 0 | 0 | 0 | 0 | 1 |",
-        "| consul without `min_quorum`, recommended | 60 | 0 | 0 | 0 | 0 | 0 | 0 |",
+        "| **tutorial, sync, cuts (7)** |  |  |  |  |  |  |  |  |",
+        "| ours, generated | 70 | 0 | 0 | 0 | 0 | 0 | 0 | 0 |",
+        "| consul with `min_quorum`, generated | 70 | 0 | 0 | 0 | 0 | 0 | 0 | 0 |",
+        "| consul without `min_quorum`, generated | 52 | 2 | 2.5 | 6 | 0 | 0 | 2 | 0 |",
+        "| **gitlab, sync, cuts (6)** |  |  |  |  |  |  |  |  |",
+        "| ours, generated | 60 | 0 | 0 | 0 | 0 | 0 | 0 | 0 |",
+        "| consul with `min_quorum`, generated | 60 | 0 | 0 | 0 | 0 | 0 | 0 | 1 |",
+        "| consul without `min_quorum`, generated | 60 | 0 | 0 | 0 | 0 | 0 | 0 | 0 |",
     ]
 
 

@@ -265,6 +265,11 @@ file(GENERATE OUTPUT generated/ui_files.h CONTENT "#define UI_FILES${directives}
 set_source_files_properties(server/api/v1/ui.c PROPERTIES OBJECT_DEPENDS "${carried}"
                             INCLUDE_DIRECTORIES ${PROJECT_BINARY_DIR}/generated)
 
+# It also carries the script that `fence install` runs with Patroni's Python.
+set(script ${PROJECT_SOURCE_DIR}/server/cli/cli_fence_patroni.py)
+set_source_files_properties(server/cli/cli_fence_host.c PROPERTIES OBJECT_DEPENDS ${script}
+                            COMPILE_DEFINITIONS FENCE_PATRONI_PY="${script}")
+
 add_executable(proconsul server/main.c)
 target_link_libraries(proconsul PRIVATE server_cli)
 # Resolve all symbols at startup. This makes the GOT read-only and avoids lookups at run time.

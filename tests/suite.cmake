@@ -483,6 +483,7 @@ endfunction()
 # Failovers
 proconsul_current_test(e2e/patroni/test_patroni 200)
 proconsul_current_test(e2e/patroni/test_partition 50)
+proconsul_current_test(e2e/fence/test_install 90 -m system)
 proconsul_current_test(e2e/patroni/test_client_timeouts 60 -k pgbouncer)
 proconsul_current_test(e2e/patroni/test_steady_primary 220)
 proconsul_current_test(e2e/patroni/test_server_restart 30)

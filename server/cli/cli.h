@@ -76,6 +76,11 @@ int cli_explain(const struct cli_call *call);
 int cli_fence(const struct cli_call *call);
 /* `fence hook`: waits until this member may be promoted. Returns 1 only if it has lost the lock. */
 int cli_fence_hook(const struct cli_call *call);
+/* `fence install`: gives a Patroni member a fence and its hook. Returns 1 at the first failure. */
+int cli_fence_install(const struct cli_call *call);
+/* `fence remove`: takes the hook out, and then removes the fence. Returns 1 at the first failure.
+ */
+int cli_fence_remove(const struct cli_call *call);
 /* `force-leave`: marks a failed member as left. Returns 1 if the request fails. */
 int cli_force_leave(const struct cli_call *call);
 /* `info`: prints the agent's statistics. Returns 1 if the request fails. */

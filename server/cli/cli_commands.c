@@ -103,6 +103,18 @@ static const struct cli_option fence_hook_options[] = {
      "minus loop_wait. Default: 60s."},
     CLI_END,
 };
+#define FENCE_FILE_OPTION                                                                          \
+    {"file", CLI_TEXT, "path",                                                                     \
+     "The fence's file. systemd runs only one of the form of the default: "                        \
+     "/etc/patroni/fence-SCOPE.conf."}
+static const struct cli_option fence_install_options[] = {
+    FENCE_FILE_OPTION,
+    {"key", CLI_TEXT, "@FILE|-",
+     "The cluster's key, or the primary's file with that key. Default: the present key, or a new "
+     "one on the primary."},
+    CLI_END,
+};
+static const struct cli_option fence_remove_options[] = {FENCE_FILE_OPTION, CLI_END};
 static const struct cli_command fence_commands[] = {
     {.name = "hook",
      .synopsis = "Holds a promotion until the former primary has stopped",
@@ -116,6 +128,28 @@ static const struct cli_command fence_commands[] = {
      .raw = true,
      .arguments_max = 1,
      .run = cli_fence_hook},
+    {.name = "install",
+     .synopsis = "Gives a Patroni member a fence, without a restart",
+     .arguments = "[options] PATRONI_FILE",
+     .about = "Run it as root on each member, the primary first. It writes the fence's file, "
+              "starts its unit, adds the hook to Patroni's file, and reloads Patroni. Repeat it "
+              "after a change of Patroni's token, name or addresses.",
+     .examples = "fence install /etc/patroni/config.yml\nfence install -key=@fence.key "
+                 "/etc/patroni/config.yml",
+     .options = fence_install_options,
+     .local = true,
+     .arguments_max = 1,
+     .run = cli_fence_install},
+    {.name = "remove",
+     .synopsis = "Takes the hook and the fence off a Patroni member",
+     .arguments = "[options] PATRONI_FILE",
+     .about = "Run it as root on each member before you remove Proconsul or return to 1.3.0. "
+              "Patroni never promotes a member on which the hook cannot run.",
+     .examples = "fence remove /etc/patroni/config.yml",
+     .options = fence_remove_options,
+     .local = true,
+     .arguments_max = 1,
+     .run = cli_fence_remove},
     CLI_END,
 };
 

@@ -124,6 +124,17 @@ groups:
         annotations:
           summary: 'Cluster {{ $labels.scope }} is degraded. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/runbooks/replica-down.md
+      # The second half covers a cluster that has lost its fence within the last day.
+      - alert: ProconsulPatroniUnfenced
+        expr: >-
+          max by (job, scope) (consul_patroni_status{status="unfenced"})
+          or max by (job, scope) (consul_patroni_fence{state=~"no-failsafe|malformed|other-owner|withdrawn|no-record"})
+          and on (job, scope) max_over_time(consul_patroni_fence{state="fenced"}[1d])
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Cluster {{ $labels.scope }} is not fully fenced. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
+          page: docs/runbooks/fence.md
       - alert: ProconsulPatroniPaused
         expr: max by (job, scope) (consul_patroni_status{status="paused"})
         labels: {severity: warning}

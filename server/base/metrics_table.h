@@ -117,6 +117,7 @@ METRIC(PATRONI_CHANGE_OUTAGE, GAUGE, "patroni.change_outage_seconds", "",
        "Estimated time without a primary in each cluster's last change of primary")
 METRIC(PATRONI_CHANGE_TIME, GAUGE, "patroni.change_time_seconds", "",
        "Unix time of each cluster's last change of primary, with its kind and cause")
+METRIC(PATRONI_FENCE, GAUGE, "patroni.fence", "", "1 for each cluster, with the state of its fence")
 METRIC(PATRONI_LAG, GAUGE, "patroni.lag_bytes", "",
        "Largest amount of WAL that a replica of each cluster has not received")
 METRIC(PATRONI_PREDICTION, GAUGE, "patroni.prediction", "",

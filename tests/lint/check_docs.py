@@ -357,7 +357,7 @@ FINDING_DETAILS = {
     "OTHER_MEMBER": "patroni-stale-claim patroni-wrong-name",
     "OTHER_SCOPE": "patroni-shared-name",
     "PATRONI_HOST with a token that lacks PERMISSION on NAME": "patroni-denied",
-    "REASON": "early-failover-not-armed incomplete",
+    "REASON": "early-failover-not-armed incomplete patroni-unfenced",
     "RESOURCE": "limit-near",
     "SECONDS": "patroni-timing",
     "SERVER": "clock-differs disk-space host-silent server-behind server-down server-link",

@@ -185,6 +185,7 @@ OWN_DOCUMENTS = {
     ),
     "patroni": (
         ["server/diagnostics/patroni/*", "*/runbook.c"],
+        "Delay EarlyDelay HookDelay "
         "Cluster Culprit Key ReaderCheck Scope Subject SuccessorCheck SuccessorService Upstream "
         "MB GB TB PB EB",
     ),

@@ -216,6 +216,11 @@ function memberRows({ Holder, Members, Instances, FormerPrimaries, LostMembers =
     });
 }
 
+function fence({ State, Description, Needed }) {
+  const level = State === "fenced" ? "passing" : Needed ? "warning" : "unknown";
+  return [state(level, State), " ", Description];
+}
+
 function earlyFailover({ State, DelayMillis, Description }) {
   if (State === "off") return h("small", "off");
   return [
@@ -248,6 +253,7 @@ function clusterCard(cluster) {
     HolderNode,
     Paused,
     SynchronousMode,
+    Fence,
     EarlyFailover,
     Members,
     Instances,
@@ -328,6 +334,7 @@ function clusterCard(cluster) {
           ),
         ),
       ],
+      Fence && [h("dt", "Fence"), h("dd", fence(Fence))],
       EarlyFailover && [h("dt", "Early failover"), h("dd", earlyFailover(EarlyFailover))],
     ),
     rows.length > 0 &&

@@ -246,6 +246,7 @@ static void put_member(struct buffer *out, const json_t *member)
 static void add_lock_line(json_t *lines, const json_t *cluster)
 {
     const json_t *seconds = json_object_get(cluster, "LockExpiresSeconds");
+    const json_t *fence = json_object_get(cluster, "Fence");
     struct buffer text = {0};
 
     if (seconds == NULL) {
@@ -253,10 +254,21 @@ static void add_lock_line(json_t *lines, const json_t *cluster)
     }
     buffer_printf(&text, "It expires in %s, unless %s renews it.", round_seconds(seconds).text,
                   json_get_text(cluster, "Holder"));
-    if (has_text(json_object_get(cluster, "EarlyFailover"), "State", "armed")) {
-        buffer_append_text(&text, " Early failover can end it sooner.");
+    if (json_is_true(json_object_get(fence, "Early"))) {
+        buffer_printf(&text, " Early failover ends it %s after the death of that host.",
+                      duration_round(json_get_u64(fence, "DelayMillis")).text);
     }
     add_line(lines, "Lock", &text);
+}
+
+static void add_fence_line(json_t *lines, const json_t *cluster)
+{
+    const json_t *fence = json_object_get(cluster, "Fence");
+    struct buffer text = {0};
+
+    buffer_printf(&text, "%s. %s", json_get_text(fence, "State"),
+                  json_get_text(fence, "Description"));
+    add_line(lines, "Fence", &text);
 }
 
 static void add_incident_line(json_t *lines, const char *label, const json_t *incident,
@@ -304,6 +316,7 @@ void site_status_add_details(json_t *cluster, uint64_t now_ms)
         add_line(lines, "Readers", &text);
     }
     add_lock_line(lines, cluster);
+    add_fence_line(lines, cluster);
     add_incident_line(lines, "Last change", json_object_get(cluster, "LastChange"), now_ms);
     if (outage != NULL) {
         add_incident_line(lines, "Last outage", outage, now_ms);

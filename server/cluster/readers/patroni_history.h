@@ -48,6 +48,7 @@ enum patroni_state {
     PATRONI_STATE_PAUSED,
     PATRONI_STATE_HIDDEN_SUCCESSOR, /* DNS would not name the next primary. */
     PATRONI_STATE_NO_READERS,       /* Checks leave a name for readers empty. */
+    PATRONI_STATE_UNFENCED,         /* The fence is missing or incomplete. */
     PATRONI_STATES
 };
 
@@ -59,6 +60,8 @@ struct patroni_history {
     uint64_t began_ms[PATRONI_CRITICAL_PROBLEMS]; /* the same for each of these problems */
     struct patroni_position positions[PATRONI_HISTORY_POSITIONS]; /* the latest first */
     struct patroni_member_history members[PATRONI_HISTORY_MEMBERS];
+    uint64_t fence_index,
+        fence_ms;      /* the index of the fence's record, and when it was first seen */
     uint64_t timeline; /* the last one that a holder has reported, or 0 */
     bool confirmed;    /* All members have shown that they run, since this server started. */
 };

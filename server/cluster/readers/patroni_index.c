@@ -9,6 +9,7 @@
 
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
+#include "server/state/patroni/patroni_fence.h"
 #include "server/state/patroni/patroni_read.h"
 
 enum {
@@ -253,6 +254,20 @@ static void index_record(const struct patroni_index *index, struct slice prefix,
     }
 }
 
+/* Touches the cluster in whose `directory` the key is. The same name can occur in a prefix. */
+static bool index_touch_directory(struct patroni_index *index, struct slice key,
+                                  struct slice directory)
+{
+    const char *end = key.data + key.size;
+    bool touched = false;
+
+    for (const char *at = key.data;
+         (at = memmem(at, (size_t)(end - at), directory.data, directory.size)) != NULL; at++) {
+        touched |= index_touch_prefix(index, slice_from(key.data, (size_t)(at - key.data)), false);
+    }
+    return touched;
+}
+
 static bool index_touch_key(struct patroni_index *index, struct slice key)
 {
     struct slice prefix = key, member;
@@ -269,18 +284,14 @@ static bool index_touch_key(struct patroni_index *index, struct slice key)
         touched |= index_touch_prefix(index, prefix, patroni_in_default_namespace(prefix));
     } else if (slice_take_suffix(&prefix, PATRONI_STATUS) ||
                slice_take_suffix(&prefix, PATRONI_SYNC) ||
+               slice_take_suffix(&prefix, PATRONI_FENCE) ||
                slice_take_suffix(&prefix, PATRONI_NO_SERVICE) ||
                slice_take_suffix(&prefix, PATRONI_FAILOVER)) {
         touched |= index_touch_prefix(index, prefix, false);
         index_record(index, prefix, SLICE_EMPTY);
     }
-    const char *dismissal =
-        memmem(key.data, key.size, PATRONI_LOST_MEMBER.data, PATRONI_LOST_MEMBER.size);
-
-    if (dismissal != NULL) {
-        touched |=
-            index_touch_prefix(index, slice_from(key.data, (size_t)(dismissal - key.data)), false);
-    }
+    touched |= index_touch_directory(index, key, PATRONI_LOST_MEMBER);
+    touched |= index_touch_directory(index, key, PATRONI_FENCED);
     for (prefix = SLICE_EMPTY; patroni_member_key_next(key, &prefix, &member);) {
         touched |= index_touch_prefix(index, prefix, true);
         index_record(index, prefix, member);

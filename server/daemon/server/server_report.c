@@ -153,6 +153,8 @@ static bool server_see_cluster(void *context, struct slice key, const struct pat
                       json_number_value(json_object_get(change, "OutageSeconds")), 0);
     }
     series_add_primary(report, key, health);
+    buffer_printf(series_begin(report, SERIES_FENCE, key), ",state=\"%s\"} 1%c",
+                  patroni_fencing_name(health->fencing), 0);
     if (health->omitted_replicas > 0) {
         series_add_omitted(report, key);
     }
@@ -171,7 +173,8 @@ static void server_publish_patroni(struct server_report *report, bool known)
                                                METRIC_PATRONI_CHANGE_OUTAGE,
                                                METRIC_PATRONI_REPLICA_OMITTED,
                                                METRIC_PATRONI_PRIMARY,
-                                               METRIC_PATRONI_LAG};
+                                               METRIC_PATRONI_LAG,
+                                               METRIC_PATRONI_FENCE};
     struct metrics *metrics = report->metrics;
     const struct patroni_counts *counts = &report->scan.counts;
     const struct {

@@ -19,6 +19,7 @@ enum {
     SERIES_OMITTED,
     SERIES_PRIMARY,
     SERIES_LAG,
+    SERIES_FENCE,
     SERIES_COUNT
 };
 

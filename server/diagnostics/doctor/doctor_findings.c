@@ -358,14 +358,21 @@ static const struct kind {
         {"readers-unfiltered", INFO, 0,
          "The service {Detail} on {Nodes} does not omit replicas by the age of their data.",
          "Add patroni-readers = \"stale\" to its meta. See docs/reference/readers.md."},
+    [DOCTOR_PATRONI_UNFENCED] =
+        {"patroni-unfenced", WARNING, SWITCHOVER,
+         "Patroni cluster {Cluster} is not fenced ({Detail}).",
+         "If its primary's Patroni fails, two members can accept writes. Turn failsafe_mode on, "
+         "and run `proconsul fence install` with Patroni's file on each member. For a generated "
+         "cluster, follow docs/how-to/upgrade-cluster.md#add-the-fence instead. If you fence in "
+         "another way, pass -ignore=patroni-unfenced."},
     [DOCTOR_EARLY_NOT_ARMED] =
         {"early-failover-not-armed", WARNING, SWITCHOVER,
          "Early failover is not armed for Patroni cluster {Cluster}: {Detail}.",
-         "A failover waits for the TTL. The web UI and "
-         "docs/reference/early-failover.md#status explain this state."},
+         "A failover waits for the TTL. The web UI and docs/reference/fence.md explain this "
+         "state."},
     [DOCTOR_EARLY_ARMED] = {"early-failover-armed", INFO, 0,
                             "Early failover is armed for Patroni cluster {Cluster}.",
-                            "The lock ends early if the primary is out of service."},
+                            "If the primary's host dies, the lock ends after the fence's delay."},
     [DOCTOR_CHECK_CRITICAL] = {"check-critical", WARNING, SWITCHOVER,
                                "The check {Detail} is critical on {Nodes}.",
                                "DNS normally omits instances with a critical check. Run `proconsul "

@@ -14,6 +14,7 @@
 #include "server/consensus/consensus.h"
 #include "server/diagnostics/doctor/doctor_internal.h"
 #include "server/state/patroni/patroni_config.h"
+#include "server/state/patroni/patroni_fence.h"
 #include "server/state/patroni/patroni_keys.h"
 #include "server/state/patroni/patroni_read.h"
 #include "session/session.h"
@@ -99,12 +100,12 @@ static void cluster_check_standby_detection(const struct cluster *cluster,
     }
 }
 
-/* Adds a note about one of Patroni's defaults. In a large site, so many clusters could have it that
- * the notes would displace the real problems. */
-static void cluster_note(const struct cluster *cluster, enum doctor_kind kind)
+/* Adds a finding about a common setting. In a large site, so many clusters could have it that these
+ * findings would displace the real problems. */
+static void cluster_note(const struct cluster *cluster, enum doctor_kind kind, const char *detail)
 {
     if (cluster->round->notes[kind]++ < NOTES_MAX) {
-        doctor_add(&cluster->round->findings, kind, cluster->subject, "%s", "");
+        doctor_add(&cluster->round->findings, kind, cluster->subject, "%s", detail);
     }
 }
 
@@ -115,11 +116,11 @@ static void cluster_check_defaults(const struct cluster *cluster,
         return;
     }
     if (config->failsafe != TRISTATE_YES) {
-        cluster_note(cluster, DOCTOR_PATRONI_NO_FAILSAFE);
+        cluster_note(cluster, DOCTOR_PATRONI_NO_FAILSAFE, "");
     }
     /* A standby cluster confirms no commits. */
     if (!patroni_config_is_synchronous(config) && config->standby != TRISTATE_YES) {
-        cluster_note(cluster, DOCTOR_PATRONI_ASYNCHRONOUS);
+        cluster_note(cluster, DOCTOR_PATRONI_ASYNCHRONOUS, "");
     }
 }
 
@@ -144,16 +145,26 @@ static void cluster_check_settings(const struct cluster *cluster,
     cluster_check_standby_detection(cluster, config);
 }
 
+/* The cluster's status has the warning only if the cluster shows that it wants a fence. */
+static void cluster_check_fence(const struct cluster *cluster)
+{
+    const json_t *fence = json_object_get(cluster->status, "Fence");
+
+    if (json_is_true(json_object_get(fence, "Needed")) && !cluster_has(cluster, "unfenced")) {
+        cluster_note(cluster, DOCTOR_PATRONI_UNFENCED, json_get_text(fence, "State"));
+    }
+}
+
+/* The other states are normal for a cluster with the setting, or have findings of their own. */
 static void cluster_check_early_failover(const struct cluster *cluster)
 {
-    const json_t *early = json_object_get(cluster->status, "EarlyFailover");
-    const char *state = early == NULL ? "off" : json_get_text(early, "State");
+    const char *state = json_get_text(json_object_get(cluster->status, "EarlyFailover"), "State");
 
-    if (strcmp(state, "off") != 0) {
-        const bool armed = strcmp(state, "armed") == 0;
-
-        doctor_add(&cluster->round->findings, armed ? DOCTOR_EARLY_ARMED : DOCTOR_EARLY_NOT_ARMED,
-                   cluster->subject, "%s", armed ? "" : state);
+    if (strcmp(state, "armed") == 0 && !cluster_has(cluster, "unfenced")) {
+        cluster_note(cluster, DOCTOR_EARLY_ARMED, "");
+    } else if (strcmp(state, "invalid-delay") == 0 || strcmp(state, "forbidden") == 0 ||
+               strcmp(state, "pending") == 0) {
+        cluster_note(cluster, DOCTOR_EARLY_NOT_ARMED, state);
     }
 }
 
@@ -385,10 +396,12 @@ static void cluster_check(struct doctor_round *round, struct store_txn *txn, con
         cluster_need_key(&cluster, PATRONI_SYNC, SLICE_EMPTY);
         cluster_need_key(&cluster, PATRONI_FAILOVER, SLICE_EMPTY);
         cluster_need_key(&cluster, PATRONI_STATUS, SLICE_EMPTY);
+        cluster_need_key(&cluster, PATRONI_FENCE, SLICE_EMPTY);
         const struct patroni_config config =
             patroni_config_parse(cluster_json(&cluster, PATRONI_CONFIG));
 
         cluster_check_settings(&cluster, &config);
+        cluster_check_fence(&cluster);
         cluster_check_early_failover(&cluster);
         cluster_check_members(&cluster, &config);
         cluster_check_coordinator(&cluster);

@@ -136,6 +136,9 @@ static void cluster_report_former(void *context, const struct claim *claim)
     struct patroni_cluster *cluster = context;
 
     cluster->health->records++;
+    if (patroni_stop_is_confirmed(cluster, claim->member)) {
+        return;
+    }
     if (!cluster->health->has[PATRONI_FORMER_PRIMARY]) {
         patroni_flag(cluster, PATRONI_FORMER_PRIMARY,
                      patroni_key(&cluster->former, claim->member, SLICE_EMPTY, SLICE_EMPTY));
@@ -541,6 +544,7 @@ static void cluster_conclude(struct patroni_cluster *cluster)
     patroni_readers_evaluate(cluster);
     patroni_lookups_evaluate(cluster);
     patroni_flag_prediction(cluster);
+    patroni_fence_evaluate(cluster);
     patroni_rate(cluster);
     patroni_report_down(cluster);
 }
@@ -582,6 +586,7 @@ void patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
             cluster_visit_members(&cluster, cluster_put_member);
         }
         buffer_append_char(out, ']');
+        patroni_fence_put(&cluster);
         patroni_put_problems(&cluster);
         buffer_append_char(out, '}');
     }

@@ -11,6 +11,7 @@
 #include "kv/catalog/catalog_health.h"
 #include "server/diagnostics/patroni/patroni_predict.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
+#include "server/state/patroni/patroni_fence.h"
 #include "server/state/patroni/patroni_read.h"
 
 /* Why the rule for the primary's name does not protect a cluster. */
@@ -39,6 +40,19 @@ enum { PATRONI_STOPPED_MS = 15 * 60 * 1000 }; /* A planned reboot ends sooner. *
 struct patroni_absence {
     struct slice name;
     uint64_t due_ms; /* the Unix time from which it counts */
+};
+
+/* The details of patroni_health.fencing. The arrays are in the order of the facts' reports. */
+struct patroni_fence_status {
+    uint32_t delay_ms; /* that of the holder's current record, or 0 */
+    uint32_t wait_ms;  /* that of a record for which a promotion may be waiting, or 0 */
+    bool early;        /* A member would end the lock after delay_ms. */
+    bool unlisted[PATRONI_MEMBERS_MAX], silent[PATRONI_MEMBERS_MAX];
+    bool excused;      /* The members concerned are all down. */
+    bool needed;       /* The state calls for a repair, */
+    bool lasting;      /* and has outlasted a restart of a fence. */
+    bool misses_early; /* It leaves proconsul.early_failover without effect. */
+    char subject[256]; /* the members that its description names */
 };
 
 /* The slices borrow from the transaction or from the leader key. */
@@ -70,6 +84,7 @@ struct patroni_cluster {
     bool registers;       /* A running Patroni has registered an instance. */
     char lost_names[256]; /* the storage of facts.lost */
     struct prediction prediction;
+    struct patroni_fence_status fence;
     struct slice successor_check, reader_check; /* the checks that patroni_lookups.c reports */
     struct slice successor_service;             /* the service that it reports as missing */
     bool has_readers;   /* It has an instance that the rule for readers concerns. */
@@ -190,6 +205,19 @@ void patroni_find_lost_members(struct patroni_cluster *cluster);
 /* Returns the Unix time in milliseconds at which the member has last reported a shutdown under its
  * latest key, or 0. */
 uint64_t patroni_stopped_ms(const struct patroni_cluster *cluster, struct slice member);
+/* Returns true if the journal shows that the member's key has ended before this Raft index, and
+ * that its session was not renewed after this Unix time. */
+bool patroni_was_lost_before(const struct patroni_cluster *cluster, struct slice member,
+                             uint64_t index, uint64_t time_ms);
+/* Sets cluster->fence and health->fencing, and records the problem PATRONI_UNFENCED. */
+void patroni_fence_evaluate(struct patroni_cluster *cluster);
+/* Appends the JSON member Fence to the cluster's open object. */
+void patroni_fence_put(const struct patroni_cluster *cluster);
+/* Appends the JSON members Detail and Advice to the open object of PATRONI_UNFENCED. */
+void patroni_fence_put_problem(const struct patroni_cluster *cluster);
+/* Returns true if the fence of a former primary has reported that it accepts no writes. This
+ * serves reports from before feature level 11, which leave the member's claim alone. */
+bool patroni_stop_is_confirmed(const struct patroni_cluster *cluster, struct slice member);
 /* Returns true if the member has a key, but does not run or does not respond to its checks. */
 bool patroni_is_down(const struct patroni_member_facts *member);
 /* Counts the replicas that are down and cause no warning yet, and appends the JSON member

@@ -158,6 +158,25 @@ uint64_t patroni_stopped_ms(const struct patroni_cluster *cluster, struct slice 
     return facts->wall_ms - duration_since_ms(seen_ms, facts->now_ms);
 }
 
+bool patroni_was_lost_before(const struct patroni_cluster *cluster, struct slice member,
+                             uint64_t index, uint64_t time_ms)
+{
+    const struct patroni_journal *journal = cluster->view->journal;
+
+    if (journal == NULL) {
+        return false;
+    }
+    const json_t *members =
+        json_object_getn(journal->losses, cluster->prefix.data, cluster->prefix.size);
+    const json_t *loss = json_object_getn(members, member.data, member.size);
+    const uint64_t renewed_ms = json_get_u64(loss, "renewed");
+
+    return loss != NULL && json_get_u64(loss, "index") < index &&
+           (renewed_ms != 0 ? renewed_ms : json_get_u64(loss, "time")) < time_ms &&
+           !patroni_find(cluster->txn, cluster->prefix, PATRONI_MEMBERS, member,
+                         &(struct kv_entry){0});
+}
+
 /* Returns the Unix time from which the loss of a member's key counts. */
 static uint64_t loss_due_ms(const struct patroni_cluster *cluster, struct slice name,
                             const json_t *loss)

@@ -20,7 +20,8 @@ REASON(DUPLICATE_MEMBER, "duplicate-member", ALL, UNKNOWN, DUPLICATE_MEMBER,
 REASON(STANDBY_CLUSTER, "standby-cluster", COMMITS, NO, NONE, "A standby cluster is read-only.", "")
 REASON(UNLOCKED, "unlocked", COMMITS, MAYBE, NONE,
        "Nobody holds the leader lock, but a primary can keep running without it.", "")
-REASON(PROMOTING, "promoting", COMMITS, NO, NO_COMMITS, "{Holder} has not finished its promotion.",
+REASON(PROMOTING, "promoting", COMMITS, NO, NO_COMMITS, 
+       "{Holder} has not finished its promotion.[ It can wait {HookDelay} for the former primary's fence.]",
        "If this lasts or repeats, check its PostgreSQL log, and look for queries that block its "
        "replay of WAL.")
 REASON(PRIMARY_DOWN, "primary-down", COMMITS, NO, NO_COMMITS,
@@ -113,7 +114,10 @@ REASON(UNREPORTED, "unreported", FAILOVER, UNKNOWN, NONE, "Patroni has not repor
 REASON(CANDIDATE_REPLAYING, "candidate-replaying", FAILS_OVER, YES, NONE,
        "{Subject} could take over, but would first have to replay the WAL that is waiting there.",
        "")
-REASON(CANDIDATE, "candidate", FAILS_OVER, YES, NONE, "{Subject} could take over.", "")
+REASON(CANDIDATE, "candidate", FAILS_OVER, YES, NONE,
+       "{Subject} could take over.[ If the host of {Holder} died, the fence would end the lock "
+       "after {EarlyDelay}.]",
+       "")
 
 REASON(NO_FAILOVER, "no-failover", LOSES_COMMITS, NO, NONE, "Patroni would promote no member.", "")
 REASON(DIVERGED, "diverged", LOSES_COMMITS, YES, LOSSY_FAILOVER,

@@ -37,6 +37,7 @@ enum patroni_problem {
     PATRONI_NO_REPLICA,     /* Patroni would promote no member. */
     PATRONI_LOSSY_FAILOVER, /* A failover could lose more than the replication mode allows. */
     PATRONI_DEGRADED,       /* The prediction has another warning. */
+    PATRONI_UNFENCED,       /* Its fence is incomplete, or is missing despite early failover. */
     PATRONI_LONG_PAUSE,     /* The cluster has been paused for more than a day. */
     PATRONI_UNCLEAR,        /* Patroni's keys do not allow a prediction. */
     PATRONI_PROBLEMS
@@ -58,6 +59,27 @@ enum patroni_question {
     PATRONI_QUESTIONS
 };
 extern const char *const patroni_outcome_names[PATRONI_OUTCOMES];
+
+/* Whether a cluster is fenced, and if not, why. The first state that applies counts. */
+enum patroni_fencing {
+    FENCING_UNKNOWN,
+    FENCING_PAUSED,
+    FENCING_STANDBY_CLUSTER,
+    FENCING_NO_FAILSAFE,
+    FENCING_NO_PRIMARY,
+    FENCING_MALFORMED,
+    FENCING_OTHER_OWNER,
+    FENCING_WITHDRAWN,
+    FENCING_NO_RECORD,
+    /* In the remaining states, the holder of the lock owns the record. */
+    FENCING_STALE,
+    FENCING_SILENT,
+    FENCING_PARTIAL,
+    FENCING_FENCED,
+    PATRONI_FENCINGS
+};
+/* Returns the static name of a state, as in the field Fence.State. */
+const char *patroni_fencing_name(enum patroni_fencing state);
 
 /* --- one cluster --- */
 
@@ -102,6 +124,7 @@ struct patroni_health {
     uint64_t began_ms[PATRONI_CRITICAL_PROBLEMS]; /* the same for each of these problems */
     bool commit_outage; /* PATRONI_STATE_NO_COMMITS has lasted long enough to be critical. */
     bool paused, failsafe, standby;
+    enum patroni_fencing fencing;
     bool holder_down; /* The holder's key or check says that it does not run as the leader. */
     /* If the holder's key says that it runs as the primary: that key's index, and when this server
      * saw its role or state change. Otherwise 0. */

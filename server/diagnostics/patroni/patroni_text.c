@@ -3,6 +3,8 @@
  * holder of its lock, and {Subject} for what the problem is about. {Upstream} is the member whose
  * fault keeps WAL from the subject, and {Culprit} is that member or else the subject. {Node} and
  * {Scope} belong to PATRONI_OTHER_CLUSTER, and the two checks and the service to patroni_lookups.c.
+ * {Delay} is the fence's delay, {EarlyDelay} the same if the lock then ends, and {HookDelay} the
+ * time for which a promotion may wait. Each is empty if it does not apply.
  * {Role} is "primary" or "standby leader", and is the only placeholder that a `fact` may have.
  *
  * People decide on a failover by these sentences. One may state a fact only if its evidence
@@ -50,7 +52,8 @@ static const struct words problems[PATRONI_PROBLEMS] = {
          "Patroni cluster {Cluster} may have two primaries: {Subject} has not reported its "
          "demotion.",
          "Its PostgreSQL may still accept writes. Check that it is stopped or read-only. The "
-         "warning ends when that member reports its demotion. If the member is gone, run "
+         "warning ends when that member reports its demotion, or its fence a stop. If the member "
+         "is gone, run "
          "`proconsul operator patroni dismiss {Key} {Subject}`."},
     [PATRONI_NO_PRIMARY] = {"no-primary", "has no {Role} that holds the lock",
                             "Patroni cluster {Cluster} has no {Role} that holds the lock.",
@@ -87,6 +90,8 @@ static const struct words problems[PATRONI_PROBLEMS] = {
          "The response is only a CNAME for {Subject}, which most clients do not follow. Check that "
          "name, and that no agent or server turns dns_config.resolve_host_names off."},
     [PATRONI_UNPROTECTED] = {"unprotected", "is unprotected", NULL, NULL},
+    [PATRONI_UNFENCED] = {"unfenced", "is not fully fenced",
+                          "Patroni cluster {Cluster} is not fully fenced.", NULL},
     [PATRONI_LONG_PAUSE] = {"paused", "has been paused for more than a day",
                             "Patroni cluster {Cluster} has been paused for more than a day.",
                             "Patroni does not fail over until you run `patronictl resume`."},
@@ -234,12 +239,21 @@ static struct placeholder role_of(const struct patroni_health *health)
                                 slice_from_text(health->standby ? "standby leader" : "primary")};
 }
 
+/* Returns nothing for 0. */
+static struct duration_text delay_text(uint32_t ms)
+{
+    return ms > 0 ? duration_round(ms) : (struct duration_text){""};
+}
+
 void patroni_put_text(const struct patroni_cluster *cluster, const char *name, const char *template,
                       struct slice subject)
 {
     const struct slice upstream = patroni_upstream_of(cluster, subject);
     /* The texts about replicas also apply while nobody holds the lock. */
     const struct slice holder = cluster->held ? cluster->holder : slice_from_text("the primary");
+    const struct duration_text delay = delay_text(cluster->fence.delay_ms);
+    const struct duration_text wait = delay_text(cluster->fence.wait_ms);
+    const struct slice early = slice_from_text(cluster->fence.early ? delay.text : "");
     const struct placeholder values[] = {{"Cluster", patroni_name_of(cluster->leader_key)},
                                          {"Key", cluster->leader_key},
                                          {"Holder", holder},
@@ -250,6 +264,9 @@ void patroni_put_text(const struct patroni_cluster *cluster, const char *name, c
                                          {"SuccessorCheck", cluster->successor_check},
                                          {"SuccessorService", cluster->successor_service},
                                          {"ReaderCheck", cluster->reader_check},
+                                         {"Delay", slice_from_text(delay.text)},
+                                         {"EarlyDelay", early},
+                                         {"HookDelay", slice_from_text(wait.text)},
                                          {"Node", cluster->other_node},
                                          {"Scope", cluster->other_scope}};
     struct buffer text = {0};
@@ -329,6 +346,8 @@ static void put_problem(const struct patroni_cluster *cluster, const struct patr
     } else if (problem == PATRONI_UNPROTECTED) {
         words = reasons[cluster->reason];
         json_member_text(out, "Reason", words.name);
+    } else if (problem == PATRONI_UNFENCED) {
+        json_member_text(out, "Reason", patroni_fencing_name(cluster->health->fencing));
     } else if (problem == PATRONI_NO_PRIMARY) {
         words.advice = no_primary_advice(cluster);
     } else if (problem == PATRONI_NOT_IN_DNS && cluster->health->holder_down) {
@@ -348,7 +367,11 @@ static void put_problem(const struct patroni_cluster *cluster, const struct patr
         subject = subject.size > 0 ? patroni_name_of(subject) : SLICE_LITERAL("that cluster");
     }
     patroni_put_text(cluster, "Summary", words.summary, subject);
-    patroni_put_text(cluster, "Advice", words.advice, subject);
+    if (problem == PATRONI_UNFENCED) {
+        patroni_fence_put_problem(cluster);
+    } else {
+        patroni_put_text(cluster, "Advice", words.advice, subject);
+    }
     runbook_put(out, "patroni-", problems[problem].name, reason_name);
     if (problem == PATRONI_UNPROTECTED &&
         (cluster->reason == REASON_NOT_DECLARED || cluster->reason == REASON_NO_SERVICE)) {

@@ -61,6 +61,7 @@ static const struct runbook {
     {"patroni-serf-health", NULL, "failover"},
     {"patroni-stale-claim", NULL, "former-primary"},
     {"patroni-timing", NULL, "failover"},
+    {"patroni-unfenced", NULL, "fence"},
     {"patroni-wrong-name", NULL, "wrong-name"},
     {"registration-lost", NULL, "name-missing"},
     {"registration-rejected", NULL, "agent-token"},

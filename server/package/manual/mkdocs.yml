@@ -52,6 +52,7 @@ nav:
       - runbooks/no-primary.md
       - runbooks/no-commits.md
       - runbooks/no-replica.md
+      - runbooks/fence.md
       - runbooks/paused.md
       - runbooks/replica-down.md
       - runbooks/replica-late.md

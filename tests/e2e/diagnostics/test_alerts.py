@@ -12,8 +12,16 @@ import yaml
 from harness import ROOT, Site, blocks, wait_for
 from harness.patroni import SCOPE, PatroniCluster, require
 from harness.tls import CertificateAuthority
+from harness.topics.doctor import remove
 from harness.topics.monitoring import DOCS, prometheus
-from harness.topics.patroni_records import LEADER, MIB, REPLICA, MemberRecords, healthy
+from harness.topics.patroni_records import (
+    EARLY_FAILOVER,
+    LEADER,
+    MIB,
+    REPLICA,
+    MemberRecords,
+    healthy,
+)
 from harness.topics.shims import days_ago, preload_disk, set_disk
 from harness.topics.storage import TEXT, SmallDisk, flip, flip_in_memory
 
@@ -58,6 +66,7 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
         new.register("primary")
         unprotected = MemberRecords(one, "bare", 1, register=False)
         unprotected.lead()
+        unfenced = healthy(one, "unfenced", **EARLY_FAILOVER)
         fire("PatroniFormerPrimary PatroniNameMismatch PatroniNoReplica PatroniUnprotected")
         fire("PatroniFailover")
         for panel in json.loads((DOCS / "dashboard.json").read_text())["panels"]:
@@ -94,6 +103,8 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
             replica.address = "10.0.0.%d" % number
             replica.start("replica")
         fire("PatroniDuplicateMember")
+        fire("PatroniUnfenced")
+        remove(*unfenced)
         for member in primary, replica:
             member.write("catalog/deregister", Node=member.node)
         one.request("DELETE", "/v1/kv/service/risky/?recurse")
@@ -226,6 +237,37 @@ def test_a_long_pause_raises_an_alert_and_a_brief_wait_for_commits_none(tmp_path
                 "expr": 'count by (alertname) (ALERTS{scope="pg",alertstate="firing"})',
                 "eval_time": "1m",
                 "exp_samples": [{"labels": '{alertname="ProconsulPatroniPaused"}', "value": 1}],
+            }
+        ],
+    }
+    path = tmp_path / "test.yml"
+    path.write_text(json.dumps({"rule_files": [str(DOCS / "alerts.yml")], "tests": [test]}))
+    subprocess.run(["promtool", "test", "rules", path], check=True)
+
+
+def test_a_lost_fence_raises_an_alert_and_one_that_was_never_installed_none(tmp_path):
+    series = 'consul_patroni_fence{scope="%s",state="%s"}'
+    values = {
+        series % ("never", "no-record"): "1x20",
+        series % ("lost", "fenced"): "1x2 stale",
+        series % ("lost", "withdrawn"): "_ _ _ 1x17",
+        series % ("restarted", "fenced"): "1x7 stale 1x11",
+        series % ("restarted", "withdrawn"): "_x8 1 stale",
+        series % ("paused", "fenced"): "1x2 stale",
+        series % ("paused", "paused"): "_ _ _ 1x17",
+        'consul_patroni_status{scope="partial",status="unfenced"}': "1x20",
+    }
+    alerts = 'ALERTS{alertname="ProconsulPatroniUnfenced",alertstate="firing"}'
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": text} for name, text in values.items()],
+        "promql_expr_test": [
+            {
+                "expr": "count by (scope) (max_over_time(%s[20m]))" % alerts,
+                "eval_time": "20m",
+                "exp_samples": [
+                    {"labels": '{scope="%s"}' % scope, "value": 1} for scope in ("lost", "partial")
+                ],
             }
         ],
     }

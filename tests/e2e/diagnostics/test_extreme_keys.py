@@ -87,11 +87,15 @@ KEYS = {
         "proconsul": {"max_replica_lag": "1s", "early_failover": 5},
         "postgresql": {"parameters": PARAMETERS, "recovery_conf": {"recovery_min_apply_delay": 0}},
     }
-    | dict.fromkeys(("pause", "failsafe_mode", "check_timeline", "synchronous_mode_strict"), False),
+    | {"failsafe_mode": True}
+    | dict.fromkeys(("pause", "check_timeline", "synchronous_mode_strict"), False),
     "status": {"optime": 100 * MIB, "slots": {"pg2": 100 * MIB}, "retain_slots": ["pg2"]},
     "sync": {"leader": "pg1", "sync_standby": "pg2", "quorum": 0},
     "failover": {"leader": "pg1", "member": "pg2", "scheduled_at": "2030-01-01T00:00:00+00:00"},
     "failsafe": {"pg1": "http://10.0.0.1:8008/patroni"},
+    "fence": {"member": "pg1", "tenure": 8, "stamp": 9, "delay_ms": 5000, "early": True}
+    | {"listed": ["pg2"], "silent": ["pg2"]},
+    "fenced/pg1": {"tenure": 7, "reason": "lease", "time_ms": 1800000000000},
     "history": [[1, MIB, "no recovery target specified"]],
     "initialize": 7000000000000000001,
     "optime/leader": 100 * MIB,
@@ -106,6 +110,8 @@ def distort(generator, value, chance):
         return generator.choice(NUMBERS + TEXTS + OTHERS)
     if isinstance(value, dict):
         return {name: distort(generator, field, chance) for name, field in value.items()}
+    if isinstance(value, list):
+        return [distort(generator, element, chance) for element in value]
     return value
 
 

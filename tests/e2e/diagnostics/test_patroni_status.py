@@ -158,6 +158,7 @@ def test_a_token_sees_only_what_it_may_read(one):
     (cluster,) = clusters(one, grant(one, leader)).values()
     assert [problem["Status"] for problem in cluster.pop("Problems")] == ["unknown"]
     assert {one["Reason"] for one in cluster.pop("Prediction").values()} == {"hidden"}
+    assert cluster.pop("Fence")["State"] == "unknown"
     assert cluster == {
         "LeaderKey": "service/secret/leader",
         "Holder": "pg1",

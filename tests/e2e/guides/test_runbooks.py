@@ -238,7 +238,7 @@ def follow_on_a_site(idle, name, patroni_path):
     if site and not (is_shared and site.patroni_path == patroni_path):
         site.close()
         site = None
-    site = site or RunbookSite(patroni_path, fault.clocks)
+    site = site or RunbookSite(patroni_path, fault.clocks, fault.fenced)
     try:
         if site.is_new:
             site.start()

@@ -9,8 +9,15 @@ from harness.waiting import wait_for
 
 # A busy test machine causes these findings in a healthy site.
 OF_LOAD = ("host-starved", "packet-loss")
-# Most tests also keep Patroni's defaults for failsafe_mode and synchronous_mode.
-EXPECTED = (*OF_LOAD, "patroni-no-failsafe", "patroni-asynchronous")
+# Most tests also keep Patroni's defaults for failsafe_mode and synchronous_mode, and run no fence.
+# A generated cluster has a note instead.
+EXPECTED = (
+    *OF_LOAD,
+    "patroni-no-failsafe",
+    "patroni-asynchronous",
+    "patroni-unfenced",
+    "early-failover-armed",
+)
 IGNORE_LOAD = "".join(" -ignore=" + code for code in EXPECTED)  # to append to a command
 
 

@@ -1,6 +1,7 @@
 """Writes the sessions, keys and services of a Patroni member, for tests that do not need the real
 program."""
 import json
+import time
 from typing import Any
 
 from harness.agent import Agent
@@ -9,6 +10,12 @@ from harness.waiting import wait_for
 MIB = 1 << 20
 LEADER: dict[str, Any] = {"version": "4.0.7", "timeline": 2, "xlog_location": 100 * MIB}
 REPLICA = LEADER | {"replication_state": "streaming"}
+# The settings of a cluster that needs a fence.
+EARLY_FAILOVER: dict[str, Any] = {
+    "failsafe_mode": True,
+    "synchronous_mode": True,
+    "proconsul": {"early_failover": 18},
+}
 
 
 class MemberRecords:
@@ -84,6 +91,16 @@ class MemberRecords:
 
     def lead(self) -> None:
         assert self.server.put(self.prefix + "/leader", self.name, "?acquire=" + self.session)
+
+    def own_fence(self, listed: list[str], **more: Any) -> None:
+        """Writes the record of this member's fence."""
+        record = {"member": self.name, "tenure": 7, "stamp": 1, "delay_ms": 18000, "early": True}
+        self.write("kv/%s/fence" % self.prefix, **record | {"listed": listed, "silent": []} | more)
+
+    def end_fence(self, reason: str, **more: Any) -> None:
+        """Writes the report of this member's fence."""
+        report = {"tenure": 7, "reason": reason, "time_ms": int(time.time() * 1000) + 1}
+        self.write("kv/%s/fenced/%s" % (self.prefix, self.name), **report | more)
 
     def expire(self) -> None:
         self.write("session/destroy/" + self.session)

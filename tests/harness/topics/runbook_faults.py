@@ -35,10 +35,11 @@ class Fault:
     like: tuple[str, ...] = ()  # the faults whose blocks apply too
     own_site: bool = False  # It needs a site without a history, or reset() cannot undo it.
     clocks: bool = False  # It calls set_clock(), and therefore has its own site too.
+    fenced: bool = False  # It needs the cluster as it is generated, on its own site.
     patroni: tuple[str, ...] = ("installed",)  # the releases with which it runs
 
     def shares_site(self) -> bool:
-        return not (self.own_site or self.clocks)
+        return not (self.own_site or self.clocks or self.fenced)
 
     def cause(self, site: RunbookSite) -> None:
         # An asynchronous failover may lose rows, which must not be blamed on the repair.
@@ -309,6 +310,18 @@ def patroni_killed(site: RunbookSite) -> None:
 def nofailover(site: RunbookSite) -> None:
     """The application works, but a planned switchover was refused. It is postponed."""
     forbid_promotion(site)
+
+
+@fault("fence", "Fence: withdrawn", "inactive", fenced=True)
+def fence_stopped(site: RunbookSite) -> None:
+    """The application works. The monitoring has reported a warning since some maintenance."""
+    site.run("db-11", "systemctl stop proconsul-fence@shop")
+
+
+@fault("fence", "Fence: silent", fenced=True)
+def fence_blocked(site: RunbookSite) -> None:
+    """The application works. The monitoring has reported a warning since a firewall's change."""
+    add_firewall_rule(site, "db-13", "input", "udp dport 8008 drop")
 
 
 @fault("paused", "is paused", source="doctor")

@@ -74,10 +74,12 @@ def ids_in(text: str) -> set[str]:
 class RunbookSite:
     """Call start() first, and close() at the end. One site serves one fault after another.
 
-    `patroni_path` has a Patroni that replaces the installed one. `clocks` permits set_clock()."""
+    `patroni_path` has a Patroni that replaces the installed one. `clocks` permits set_clock().
+    Unless the cluster is `fenced`, it is asynchronous and has no fence, so that a wrong repair can
+    do the most harm."""
 
-    def __init__(self, patroni_path: str = "", clocks: bool = False) -> None:
-        self.patroni_path, self.clocks = patroni_path, clocks
+    def __init__(self, patroni_path: str = "", clocks: bool = False, fenced: bool = False) -> None:
+        self.patroni_path, self.clocks, self.fenced = patroni_path, clocks, fenced
         self.is_new = True  # until the first reset()
         self.committed: set[str] = set()  # the orders that some member has had
         self.site = Site(0, systemd=True, subnet="10.0.0.")
@@ -185,7 +187,7 @@ class RunbookSite:
             units + "systemd-journald.service": "[Unit]\nDefaultDependencies=no\n[Service]\n"
             "Type=notify\nExecStart=/lib/systemd/systemd-journald\nStandardOutput=null\n",
         }
-        for name in UNITS.split():
+        for name in (*UNITS.split(), "proconsul-fence@.service"):
             files[units + name] = pathlib.Path(ROOT, "server/package", name).read_text()
         if self.clocks:
             libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
@@ -222,6 +224,9 @@ class RunbookSite:
             self.settings = yaml.safe_load(text)["bootstrap"]["dcs"]
             script += "cat >/etc/patroni/config.yml\n"
             script += "install -o postgres -m 0600 -t /etc/patroni database-ca.pem *.crt *.key\n"
+            if self.fenced:
+                script += "install -o postgres -m 0600 -t /etc/patroni fence-shop.conf\n"
+                script += "systemctl enable --now proconsul-fence@shop\n"
         else:
             text = '"postgres" "PASSWORD"\n"shop" "PASSWORD"\n'
             script += "cat >/etc/pgbouncer/userlist.txt; cp pgbouncer.ini /etc/pgbouncer\n"
@@ -229,6 +234,13 @@ class RunbookSite:
             script += "cp dnsmasq.conf /etc/dnsmasq.d/proconsul\n"
             script += "systemctl start dnsmasq pgbouncer\n"
         self.run(name, script + "systemctl enable --now " + UNITS, stdin=text)
+
+    def _weaken(self) -> None:
+        """The faults that need synchronous replication turn it on."""
+        local = {"bootstrap": {"dcs": {"synchronous_mode": False}}}
+        script = "mkdir -p site/local/patroni; cat >site/local/patroni/shop.hcl"
+        self.run("admin", script, stdin=json.dumps(local))
+        self.run("admin", r"sed -i -E 's/^( *fence *= *)true/\1false/' site/site.hcl")
 
     def start(self) -> None:
         with setting_up():
@@ -240,12 +252,13 @@ class RunbookSite:
             create = create.replace("-pg-version 15", "-pg-version " + pg_bin().split("/")[-2])
             # The runbooks' commands on the database hosts look for the orders in `postgres`.
             create = create.replace("-dbname shop", "-dbname shop=postgres")
+            if not self.fenced:
+                cluster += " -early-failover=0"
             self.run("admin", create.replace("-scope patroni", cluster))
             give_passwords(pathlib.Path(self.hosts["admin"].directory, "site"), "PASSWORD")
-            # The faults that need synchronous replication turn it on.
-            local = {"bootstrap": {"dcs": {"synchronous_mode": False}}}
-            script = "mkdir -p site/local/patroni; cat >site/local/patroni/shop.hcl\n"
-            self.run("admin", script + "proconsul site generate", stdin=json.dumps(local))
+            if not self.fenced:
+                self._weaken()
+            self.run("admin", "proconsul site generate")
             self.run("admin", "mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519")
             key = self.run("admin", "cat .ssh/id_ed25519.pub")
             for name in AGENTS:

@@ -58,10 +58,10 @@ def page_of_alert(site: RunbookSite) -> str:
 
 
 def page_of_doctor(site: RunbookSite, fault: Fault) -> str:
-    """Ignores the findings of a busy machine and of an asynchronous cluster, unless they are the
-    fault."""
-    ignored = {*OF_LOAD, "dns-cannot-ask-patroni", "patroni-asynchronous"} - set(fault.signs)
-    options = "".join(" -ignore=" + code for code in ignored)
+    """Ignores the findings of a busy machine and of an asynchronous or unfenced cluster, unless
+    they are the fault."""
+    ignored = {*OF_LOAD, "dns-cannot-ask-patroni", "patroni-asynchronous", "patroni-unfenced"}
+    options = "".join(" -ignore=" + code for code in ignored - set(fault.signs))
     return page_in(site.manage("db-11", "doctor" + options, check=False))
 
 

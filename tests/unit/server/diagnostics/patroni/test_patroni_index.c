@@ -25,6 +25,12 @@ struct actor {
     struct uuid session;
 };
 
+#define RECORD(member, listed, silent)                                                             \
+    "{\"member\":\"" member                                                                        \
+    "\",\"tenure\":7,\"stamp\":1,\"delay_ms\":18000,\"early\":true,\"listed\":[" listed            \
+    "],\"silent\":[" silent "]}"
+#define WITHDRAWN "{\"tenure\":7,\"reason\":\"withdrawn\",\"time_ms\":1}"
+
 static const struct caller anyone = {.unrestricted = true};
 
 /* Applies the pending command, which the state machine may refuse. */
@@ -228,6 +234,9 @@ static void change_something(struct site *site, uint64_t *random)
 {
     static const char *const keys[][2] = {{"config", "{\"pause\":true}"},
                                           {"config", "{\"synchronous_mode\":true}"},
+                                          {"config", "{\"failsafe_mode\":true}"},
+                                          {"fence", RECORD("m0", "\"m1\"", "")},
+                                          {"fenced/m0", WITHDRAWN},
                                           {"initialize", "1"},
                                           {"status", "{\"optime\":7}"},
                                           {"status", "{\"optime\":9}"},
@@ -869,6 +878,127 @@ static void services_may_be_replaced_before_the_change_is_reported(void **state)
     site_close(&site);
 }
 
+/* --- the fence --- */
+
+#define FAILSAFE "{\"failsafe_mode\":true}"
+#define EARLY(more)                                                                                \
+    "{\"failsafe_mode\":true,\"synchronous_mode\":true,\"proconsul\":{\"early_failover\":18}" more \
+    "}"
+#define COMPLETE RECORD("m0", "\"m1\"", "")
+
+/* Opens a site with the cluster pg0, whose primary is m0 and whose replica is m1. */
+static struct actor open_pair(struct site *site, const char *config)
+{
+    const struct actor primary = open_healthy(site), replica = actor_of("service", 0, 1);
+
+    join(site, &replica);
+    advertise(site, &replica, "replica", "passing", false);
+    put(site, &primary, COMMAND_KV_SET, "config", config);
+    return primary;
+}
+
+/* `expected` has the fence's state, and then "needed" and "warning" if they apply. */
+static void expect_fence(struct site *site, const char *expected)
+{
+    struct buffer out = {0};
+    char found[64];
+
+    run((struct patroni_scan){.cache = site->cache}, &out);
+    json_t *clusters = json_loads(out.data, 0, NULL);
+    const json_t *fence = json_object_get(json_array_get(clusters, 0), "Fence");
+
+    (void)snprintf(found, sizeof(found), "%s%s%s", json_get_text(fence, "State"),
+                   json_object_get(fence, "Needed") != NULL ? " needed" : "",
+                   strstr(out.data, "\"unfenced\"") != NULL ? " warning" : "");
+    assert_string_equal(found, expected);
+    json_decref(clusters);
+    buffer_deinit(&out);
+}
+
+static void a_fault_of_the_fence_is_a_warning_after_30_s(void **state)
+{
+    static const struct {
+        const char *config, *key, *value, *at_first, *later;
+    } rows[] = {
+        {EARLY(""), "fence", COMPLETE, "fenced", "fenced"},
+        {EARLY(""), "fence", RECORD("m\\u0030", "\"m\\u0031\",\"gone\"", "\"gone\""), "fenced",
+         "fenced"},
+        {EARLY(",\"pause\":true"), "fence", COMPLETE, "paused", "paused"},
+        {EARLY(",\"standby_cluster\":{\"port\":1}"), "x", "", "standby-cluster", "standby-cluster"},
+        {"not JSON", "fence", COMPLETE, "unknown", "unknown"},
+        {"{}", "fence", COMPLETE, "no-failsafe needed", "no-failsafe needed"},
+        {"{\"proconsul\":{\"early_failover\":18}}", "x", "", "no-failsafe needed",
+         "no-failsafe needed warning"},
+        {FAILSAFE, "x", "", "no-record needed", "no-record needed"},
+        {EARLY(""), "x", "", "no-record needed", "no-record needed warning"},
+        {EARLY(""), "fenced/m1", WITHDRAWN, "no-record needed", "no-record needed warning"},
+        {FAILSAFE, "fenced/m0", WITHDRAWN, "withdrawn", "withdrawn needed"},
+        {EARLY(""), "fenced/m0", WITHDRAWN, "withdrawn", "withdrawn needed warning"},
+        {FAILSAFE, "fence", "[1]", "malformed", "malformed needed"},
+        {EARLY(""), "fence", "", "malformed", "malformed needed warning"},
+        {FAILSAFE, "fence", RECORD("m1", "", ""), "other-owner", "other-owner needed"},
+        {EARLY(""), "fence", RECORD("m1", "", ""), "other-owner", "other-owner needed warning"},
+        {FAILSAFE, "fence", RECORD("m0", "", ""), "partial", "partial needed warning"},
+        {FAILSAFE, "fence", RECORD("m0", "\"m1\"", "\"m1\""), "silent", "silent needed warning"},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
+        struct site site;
+        const struct actor primary = open_pair(&site, rows[i].config);
+
+        put(&site, &primary, COMMAND_KV_SET, rows[i].key, rows[i].value);
+        elapse(&site, 30);
+        expect_fence(&site, rows[i].at_first);
+        elapse(&site, 1);
+        expect_fence(&site, rows[i].later);
+        site_close(&site);
+    }
+}
+
+static void a_record_that_is_not_repeated_becomes_stale(void **state)
+{
+    struct site site;
+    const struct actor primary = open_pair(&site, FAILSAFE);
+
+    (void)state;
+    put(&site, &primary, COMMAND_KV_SET, "fence", RECORD("m0", "\"m1\",\"m2\"", ""));
+    elapse(&site, 90);
+    expect_fence(&site, "fenced");
+    elapse(&site, 1);
+    expect_fence(&site, "stale");
+    elapse(&site, 30);
+    expect_fence(&site, "stale needed warning");
+    put(&site, &primary, COMMAND_KV_SET, "fence", COMPLETE);
+    expect_fence(&site, "fenced");
+    site_close(&site);
+}
+
+static void a_reboot_and_a_slow_promotion_raise_no_warning_about_the_fence(void **state)
+{
+    struct site site;
+    const struct actor primary = open_pair(&site, EARLY("")), replica = actor_of("service", 0, 1);
+
+    (void)state;
+    put(&site, &primary, COMMAND_KV_SET, "fence", RECORD("m0", "\"m1\"", "\"m1\""));
+    put(&site, &replica, COMMAND_KV_LOCK, "members/m1",
+        "{\"role\":\"replica\",\"state\":\"stopped\"}");
+    elapse(&site, 60);
+    expect_fence(&site, "silent");
+    report(&site, &replica, "replica");
+    expire(&site, &primary);
+    elapse(&site, 60);
+    expect_fence(&site, "no-primary");
+    put(&site, &replica, COMMAND_KV_LOCK, "leader", "m1");
+    elapse(&site, 60);
+    expect_fence(&site, "no-primary");
+    put(&site, &replica, COMMAND_KV_SET, "fence", RECORD("m1", "", ""));
+    report(&site, &replica, "primary");
+    elapse(&site, 60);
+    expect_fence(&site, "fenced");
+    site_close(&site);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -888,6 +1018,9 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_cluster_without_register_service_has_no_lost_registration),
         cmocka_unit_test(the_only_instance_is_missed_if_its_node_took_it_away_during_the_session),
         cmocka_unit_test(a_member_that_has_stopped_together_with_its_agent_is_not_reported),
+        cmocka_unit_test(a_fault_of_the_fence_is_a_warning_after_30_s),
+        cmocka_unit_test(a_record_that_is_not_repeated_becomes_stale),
+        cmocka_unit_test(a_reboot_and_a_slow_promotion_raise_no_warning_about_the_fence),
         cmocka_unit_test(services_may_be_replaced_before_the_change_is_reported),
     };
 

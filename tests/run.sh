@@ -24,7 +24,7 @@ packages_system="clang-format-19 black python3-flake8 mypy curl ldnsutils nftabl
 unbound prometheus bind9 dnsdist haproxy knot-resolver libnginx-mod-stream nginx pdns-recursor
 pgpool2 libsystemd-shared systemd strace ca-certificates file lintian e2fsprogs chromium
 chromium-driver fonts-dejavu-core python3-psutil python3-requests python3-aiodns python3-protobuf
-mkdocs-material python3-markdown-it jq spin"
+mkdocs-material python3-markdown-it jq"
 packages_deep="clang clang-tidy libclang-rt-dev podman podman-compose crun netavark aardvark-dns
 iptables debootstrap git etcd-server etcd-client python3-etcd ansible-core ansible-lint
 openssh-server sudo elfutils libfaketime python3-matplotlib dbus dnf rpm wrk"

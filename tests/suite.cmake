@@ -218,10 +218,6 @@ proconsul_simulation(sim_site_unsaved_slow deep site_sim --probes --random-setti
 proconsul_simulation(sim_site_unsaved_full deep site_sim --seed 941186)
 # In this seed, one server sees a dead server as failed, and the other sees it as left.
 proconsul_simulation(sim_site_failed_or_left deep site_sim --seed 940038)
-proconsul_simulation(sim_site_fence deep site_sim --fault fence --acl --seeds 6)
-proconsul_simulation(sim_site_absence system site_sim --fault absence --seeds 3)
-proconsul_simulation(sim_site_absence_acl deep site_sim --fault absence --acl --first 4 --seeds 12)
-proconsul_simulation(sim_site_resume deep site_sim --fault resume --layout dedicated --seeds 3)
 proconsul_simulation(sim_site_forge system site_sim --fault forge --seeds 2)
 proconsul_site_fault(sim_site_unseen 1 --fault unseen)
 set(doubt site_sim --fault doubt --rule on --layout dedicated)
@@ -254,8 +250,6 @@ proconsul_gossip_simulation(gossip_halves system cut 50 25 60 1)
 proconsul_gossip_simulation(gossip_pool system pool 100 0 0)
 proconsul_gossip_simulation(gossip_stories system stories 1 100)
 
-proconsul_test(model_early_failover system COST 20 COMMAND sh tests/sim/model/check.sh)
-proconsul_test(model_early_failover_variants deep COST 20 COMMAND sh tests/sim/model/check.sh all)
 proconsul_test(mutants deep COST 500 COMMAND ${NICE} ${PYTHON} tests/sim/mutants/run
                                              ${CMAKE_CURRENT_BINARY_DIR}/sim_mutants)
 proconsul_test(guarantees deep COST 500 COMMAND ${PYTHON} tests/sim/mutants/run --tests
@@ -339,7 +333,7 @@ endforeach()
 # --- tests in Python ---
 # These files take most of a minute, or more.
 string(CONCAT SLOW_FILES "test_(acl.*|alerts|asking|bootstrap|client_dns|cluster|container|damage|"
-              "datacenters|demo|disk|dns_(clients|faults|recipes)|doctor|early_failover|encryption|"
+              "datacenters|demo|disk|dns_(clients|faults|recipes)|doctor|encryption|"
               "explain|failure_detection|fleet|founding|gossip|growth|harness|manual|membership|"
               "migration|network|package|partition|patroni|pause|prediction|rejoin|rpc|soak|spool|"
               "site_removal|streaming|paused_server|tls|tutorial|upgrade|wan|.*guides?)[.]py$")

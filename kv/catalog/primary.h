@@ -91,9 +91,8 @@ enum primary_flag {
 };
 
 /* What /v1/internal/ties/ tells a node's agent in addition to a tie's flags, in the same number.
- * These values are never stored. */
+ * These values are never stored. Agents of version 1.3 give the bit 8192 a meaning. */
 enum primary_hint {
-    PRIMARY_PROBES = 8192, /* The agent is to ask for primaries to probe. */
     /* The member key does not report a running member in the instance's role. A change of this
      * hint wakes no blocking query. */
     PRIMARY_CONTRADICTED = 16384,
@@ -174,7 +173,7 @@ enum primary_record {
     /* Only in a DNS mirror: as for PRIMARY_RECORD_TIE -> the instance's view (instance_view.h), and
      * its facts if it has any (server/cluster/feed/tie_facts.h) */
     PRIMARY_RECORD_VIEW = 'v',
-    PRIMARY_RECORD_EARLY = 'e', /* leader key -> struct early_record (server/state/early/early.h) */
+    PRIMARY_RECORD_EARLY = 'e', /* its key -> struct early_record (server/state/early/early.h) */
 };
 
 /* A buffer for building the key of a record in the STORE_PRIMARY table. */

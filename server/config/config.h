@@ -238,7 +238,7 @@ struct config {
     /* The agent asks Patroni's REST API while the lock cannot tell who the primary is. This is a
      * Proconsul extension. */
     bool primary_asks_patroni;
-    /* Patroni clusters may turn on early failover (docs/reference/early-failover.md). This is a
+    /* Patroni clusters may turn on early failover (docs/reference/fence.md). This is a
      * Proconsul extension. */
     bool allow_early_failover;
     uint32_t feature_level_max; /* The cluster's feature level must not rise above this one. */

@@ -16,12 +16,11 @@
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/consensus_succession.h"
 #include "server/consensus/consensus_write.h"
-#include "server/consensus/early/consensus_hold.h"
-#include "server/consensus/early/consensus_probe.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
 #include "server/consensus/membership/consensus_dial.h"
 #include "server/consensus/membership/consensus_failure_report.h"
 #include "server/consensus/membership/consensus_operator.h"
+#include "server/consensus/primary/consensus_hold.h"
 #include "server/consensus/primary/consensus_primary.h"
 #include "server/consensus/storage/consensus_conflict.h"
 #include "server/consensus/storage/consensus_open.h"
@@ -71,7 +70,6 @@ int consensus_open(const struct consensus_options *options, struct consensus **o
     random_bytes(&consensus->last_request, sizeof(consensus->last_request));
     consensus->entries = calloc(MESSAGE_ENTRIES_MAX, sizeof(*consensus->entries));
     consensus->files = file_queue_new(options->loop, LOG_WARN, CONSENSUS_LOG);
-    TAILQ_INIT(&consensus->probes.clusters);
     const bool writes_ready = consensus_write_init(consensus);
     const bool sessions_ready =
         consensus_session_init(consensus) && consensus_succession_init(consensus);
@@ -137,7 +135,6 @@ static void consensus_fail_requests(struct consensus *consensus)
         consensus_write_stop(consensus);
         consensus_read_stop(consensus);
         consensus_session_stop(consensus);
-        consensus_probe_stop(consensus);
         consensus_hold_stop(consensus);
         consensus_primary_stop(consensus);
         consensus_operator_stop(consensus);

@@ -47,7 +47,6 @@ struct consensus_agent {
     uint64_t heard_ms;
     uint64_t since_ms; /* since when equal heartbeats have arrived without a gap */
     bool silent;
-    bool unheard; /* It is known only from AGENTS_FILE. */
 };
 
 static void agent_set_silent(struct consensus_agents *agents, struct consensus_agent *agent,
@@ -97,7 +96,6 @@ static struct consensus_agent *agents_record(struct consensus *consensus,
     }
     agent->last = *heartbeat;
     agent->heard_ms = now_ms;
-    agent->unheard = false;
     agent_set_silent(agents, agent, false);
     return agent;
 }
@@ -149,15 +147,13 @@ void consensus_on_silent_agents(struct consensus *consensus, raft_id from, struc
     struct message_heartbeat heartbeat = {.state = CONSENSUS_AGENT_LEAVING};
     struct reader it = reader_from(payload);
 
+    (void)from;
     while (message_next_silent_agent(&it, &heartbeat.node)) {
-        struct consensus_agent *agent = agents_find(&consensus->agents, heartbeat.node);
+        struct consensus_agent *agent;
 
-        if (agent != NULL) {
-            /* The sender has heard the agent, and may merely have missed its later heartbeats. */
-            agent->unheard &= from == consensus->id;
-        } else if ((agent = agents_record(consensus, &heartbeat)) != NULL) {
+        if (agents_find(&consensus->agents, heartbeat.node) == NULL &&
+            (agent = agents_record(consensus, &heartbeat)) != NULL) {
             agent_set_silent(&consensus->agents, agent, true);
-            agent->unheard = from == consensus->id;
         }
     }
 }
@@ -189,14 +185,6 @@ bool consensus_agent_is_silent(const struct consensus *consensus, struct slice n
 bool consensus_agents_cannot_report(const struct consensus *consensus)
 {
     return consensus->agents.state_frozen;
-}
-
-bool consensus_agent_is_unheard(const struct consensus *consensus, struct slice node)
-{
-    const struct consensus_agent *agent =
-        agents_find(&consensus->agents, hash_slice(HASH_INITIAL, node));
-
-    return agent != NULL ? agent->unheard : consensus->agents.expected.size > 0;
 }
 
 void consensus_put_servers(const struct consensus *consensus, struct buffer *out)

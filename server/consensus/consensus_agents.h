@@ -31,9 +31,6 @@ void consensus_on_silent_agents(struct consensus *consensus, raft_id from, struc
 /* Finds the agents that have fallen silent, and announces the changes of consensus_agent_is_silent.
  * `now_ms` is uv_now, which unlike consensus_now_ms leaves out a suspension of the machine. */
 void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms);
-/* Returns true if this server has restarted, and knows of no server that has heard the agent since
- * its own start. That shows an absence only once consensus_agent_is_silent is true too. */
-bool consensus_agent_is_unheard(const struct consensus *consensus, struct slice node);
 void consensus_agents_deinit(struct consensus *consensus);
 
 #endif

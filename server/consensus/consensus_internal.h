@@ -31,6 +31,7 @@
 #include "server/consensus/consensus_append.h"
 #include "server/consensus/consensus_apply.h"
 #include "server/consensus/consensus_deadlines.h"
+#include "server/consensus/consensus_early.h"
 #include "server/consensus/consensus_journal.h"
 #include "server/consensus/consensus_metrics.h"
 #include "server/consensus/consensus_pace.h"
@@ -40,9 +41,6 @@
 #include "server/consensus/consensus_share.h"
 #include "server/consensus/consensus_succession.h"
 #include "server/consensus/consensus_write.h"
-#include "server/consensus/early/consensus_early.h"
-#include "server/consensus/early/consensus_hold.h"
-#include "server/consensus/early/consensus_probe.h"
 #include "server/consensus/membership/consensus_autopilot.h"
 #include "server/consensus/membership/consensus_catch_up.h"
 #include "server/consensus/membership/consensus_cluster.h"
@@ -55,6 +53,7 @@
 #include "server/consensus/membership/consensus_pauses.h"
 #include "server/consensus/membership/consensus_peer_status.h"
 #include "server/consensus/peers.h"
+#include "server/consensus/primary/consensus_hold.h"
 #include "server/consensus/primary/consensus_primary.h"
 #include "server/consensus/storage/consensus_compare.h"
 #include "server/consensus/storage/consensus_conflict.h"
@@ -203,7 +202,6 @@ struct consensus {
     struct consensus_acl acl;                         /* consensus_acl.c */
     struct consensus_journal journal;                 /* consensus_journal.c */
     struct consensus_primary primary;                 /* consensus_primary.c */
-    struct consensus_probes probes;                   /* consensus_probe.c */
     struct consensus_early early;                     /* consensus_early.c */
     struct consensus_hold hold;                       /* consensus_hold.c */
     struct consensus_metrics metrics;                 /* consensus_metrics.c */

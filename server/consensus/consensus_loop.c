@@ -11,6 +11,7 @@
 #include "server/consensus/consensus_apply.h"
 #include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_deadlines.h"
+#include "server/consensus/consensus_early.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_journal.h"
 #include "server/consensus/consensus_pace.h"
@@ -19,8 +20,6 @@
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/consensus_succession.h"
 #include "server/consensus/consensus_write.h"
-#include "server/consensus/early/consensus_early.h"
-#include "server/consensus/early/consensus_probe.h"
 #include "server/consensus/membership/consensus_announce.h"
 #include "server/consensus/membership/consensus_autopilot.h"
 #include "server/consensus/membership/consensus_bootstrap.h"
@@ -124,8 +123,7 @@ static void consensus_sweep(struct consensus *consensus, uint64_t now_ms)
     consensus_deadlines_sweep(consensus, now_ms);
     consensus_agents_sweep(consensus, uv_now(consensus->options.loop));
     consensus_primary_sweep(consensus, now_ms);
-    consensus_probe_sweep(consensus, now_ms);
-    consensus_early_sweep(consensus);
+    consensus_early_sweep(consensus, now_ms);
     consensus_autopilot_sweep(consensus, now_ms);
     consensus_conflict_sweep(consensus, now_ms);
     consensus_rejoin_sweep(consensus, now_ms);

@@ -8,6 +8,7 @@
 #include "server/consensus/consensus_append.h"
 #include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_deadlines.h"
+#include "server/consensus/consensus_early.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_journal.h"
 #include "server/consensus/consensus_metrics.h"
@@ -16,8 +17,6 @@
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/consensus_succession.h"
 #include "server/consensus/consensus_write.h"
-#include "server/consensus/early/consensus_early.h"
-#include "server/consensus/early/consensus_probe.h"
 #include "server/consensus/membership/consensus_announce.h"
 #include "server/consensus/membership/consensus_catch_up.h"
 #include "server/consensus/membership/consensus_failure_report.h"
@@ -73,13 +72,6 @@ static void consensus_on_raft(struct consensus *consensus, raft_id from, struct 
     }
 }
 
-static void consensus_on_probe_results(struct consensus *consensus, raft_id from,
-                                       struct slice payload)
-{
-    consensus_on_probe_report(consensus, from, payload);
-    consensus_early_sweep(consensus);
-}
-
 /* All messages that servers exchange, indexed by the frame's type. A type without a row belongs to
  * another version, and is ignored. */
 static const struct {
@@ -106,8 +98,8 @@ static const struct {
     [MESSAGE_ACL] = {consensus_on_acl, PEERS_ROUTINE},
     [MESSAGE_FEATURE_LEVEL] = {consensus_on_feature_level, PEERS_ROUTINE},
     [MESSAGE_TIMERS] = {consensus_on_timers, PEERS_ONCE},
-    [MESSAGE_PROBE_POLL] = {consensus_on_probe_poll, PEERS_ONCE},
-    [MESSAGE_PROBE_REPORT] = {consensus_on_probe_results, PEERS_ONCE},
+    [MESSAGE_EARLY_POLL] = {consensus_on_early_poll, PEERS_ONCE},
+    [MESSAGE_EARLY_SETTING] = {consensus_on_early_setting, PEERS_ONCE},
     [MESSAGE_UNREACHED] = {consensus_on_unreached, PEERS_ROUTINE},
     [MESSAGE_STATE_REPORT] = {consensus_on_state_report, PEERS_REPEATED},
     [MESSAGE_AGENT_HEARTBEATS] = {consensus_on_agent_heartbeats, PEERS_ROUTINE},

@@ -14,8 +14,6 @@
 #include "server/consensus/consensus_pass.h"
 #include "server/consensus/consensus_read.h"
 #include "server/consensus/consensus_succession.h"
-#include "server/consensus/early/consensus_early.h"
-#include "server/consensus/early/consensus_probe.h"
 #include "server/consensus/primary/consensus_primary_log.h"
 
 #define SESSION_LOG "agent.server.session"
@@ -220,8 +218,10 @@ uint64_t consensus_session_time_ms(const struct consensus *consensus, uint64_t n
     return now_ms;
 }
 
-struct journal_entry consensus_session_journal_origin(const struct consensus *consensus,
-                                                      const struct session_renewal *last)
+/* Returns the details that the journal records about an expired session. `last` is the session's
+ * last renewal, or NULL if this leader has received none. The result points into `last`. */
+static struct journal_entry session_journal_origin(const struct consensus *consensus,
+                                                   const struct session_renewal *last)
 {
     struct journal_entry origin = {0};
 
@@ -252,8 +252,7 @@ void consensus_session_expire(struct consensus *consensus, uint64_t now_ms)
     while (consensus->sessions.expiries < CONSENSUS_EXPIRIES_MAX &&
            session_timers_next_ms(consensus->sessions.timers) <= reached_ms) {
         const struct session_timer *timer = session_timers_first(consensus->sessions.timers);
-        const struct journal_entry origin =
-            consensus_session_journal_origin(consensus, timer->renewal);
+        const struct journal_entry origin = session_journal_origin(consensus, timer->renewal);
         struct session_expiry *expiry = malloc(sizeof(*expiry));
 
         buffer_clear(&consensus->command);
@@ -362,7 +361,7 @@ static bool session_renew_timer(struct consensus *consensus, const struct uuid *
     /* Every acknowledged renewal must reach a running timer. Otherwise the timer that the previous
      * leader passed on would replace it. */
     if (!consensus_leader_is_ready(consensus) || timer == NULL ||
-        timer->ending_index > consensus->apply.index || consensus_early_is_ending(consensus, id)) {
+        timer->ending_index > consensus->apply.index) {
         return false;
     }
     if (session_timers_reset(timers, id, ttl_ms, now_ms) != STORE_OK) {
@@ -783,7 +782,6 @@ void consensus_session_replaced(struct consensus *consensus)
     consensus->sessions.replaced_index = consensus->apply.index;
     consensus->sessions.outdated = true;
     if (consensus_leader_is_ready(consensus)) {
-        consensus_probe_forget_renewals(consensus);
         session_start_timers(consensus);
     }
 }

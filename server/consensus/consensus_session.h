@@ -90,10 +90,6 @@ void consensus_session_applied(struct consensus *consensus);
 /* Records that a restore was applied, or that this server has loaded a state that may include one.
  * The leader restarts its timers. */
 void consensus_session_replaced(struct consensus *consensus);
-/* Returns the details that the journal records about an expired session. `last` is the session's
- * last renewal, or NULL if this leader has received none. The result points into `last`. */
-struct journal_entry consensus_session_journal_origin(const struct consensus *consensus,
-                                                      const struct session_renewal *last);
 void consensus_session_expire(struct consensus *consensus, uint64_t now_ms);
 void consensus_session_reap(struct consensus *consensus);
 uint64_t consensus_session_next_ms(const struct consensus *consensus);

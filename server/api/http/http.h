@@ -396,6 +396,9 @@ struct slice http_header(const struct http_request *request, const char *name);
 /* Returns true if the request's User-Agent is Patroni's. Any client can claim that, so it must
  * never grant more than a limited allowance. */
 bool http_is_from_patroni(const struct http_request *request);
+/* Returns true if it is that of a fence. Such a request also counts as Patroni's, so that it gets
+ * the same priority, but it says nothing about Patroni. */
+bool http_is_from_fence(const struct http_request *request);
 
 /* Appends all query parameters to `out`, sorted by name and escaped as by Go's
  * url.Values.Encode. */

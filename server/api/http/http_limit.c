@@ -29,6 +29,12 @@ bool http_is_from_patroni(const struct http_request *request)
     return slice_starts_with(http_header(request, "User-Agent"), SLICE_LITERAL(PATRONI_USER_AGENT));
 }
 
+bool http_is_from_fence(const struct http_request *request)
+{
+    return slice_equal(http_header(request, "User-Agent"),
+                       SLICE_LITERAL(PATRONI_USER_AGENT "fence"));
+}
+
 bool http_head_is_from_patroni(const char *head)
 {
     return strcasestr(head, "\nUser-Agent: " PATRONI_USER_AGENT) != NULL;

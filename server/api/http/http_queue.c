@@ -16,8 +16,6 @@
  * - Blocking queries for an agent's services or events: 64 responses.
  * - The leader's review of a cluster's replicas, or its status: its keys, and each tied
  *   instance's checks. The status also reads the node-level ones.
- * - The review for early failover, twice a second: the keys of the clusters that use it, and
- *   after a change of a tie or configuration all of those.
  * - The comparison of the catalog with the members: all nodes. Its metrics: all service names.
  * - A received user event: EVENT_WORK_MAX.
  * - Resolving a token: its rules, at most 8 MiB, once for each change.

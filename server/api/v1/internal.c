@@ -203,7 +203,7 @@ static void internal_run_ties(struct http_request *request, struct store_txn *tx
     while (primary_scan_next(&scan, &tie)) {
         if (own || caller_sees(&request->caller, tie.node, tie.service)) {
             buffer_put_string(&result->body, tie.service_id);
-            buffer_put_u32(&result->body, early_agent_flags(txn, &tie));
+            buffer_put_u32(&result->body, primary_agent_flags(txn, &tie));
         }
     }
     primary_scan_end(&scan);
@@ -463,19 +463,6 @@ static void internal_heartbeat(struct http_request *request)
     buffer_deinit(&servers);
 }
 
-/* Takes an agent's report on the primaries that it probes, and lists those that it is to probe. */
-static void internal_probes(struct http_request *request)
-{
-    struct buffer targets = {0};
-
-    if (http_may(request, RESOURCE_NODE, v1_node_of(request), ACCESS_WRITE)) {
-        consensus_exchange_probes(v1_of(request)->consensus, v1_node_of(request), request->body,
-                                  &targets);
-        http_reply_buffer(request, 200, "application/octet-stream", NULL, &targets);
-    }
-    buffer_deinit(&targets);
-}
-
 /* Sends the permissions of the request's token, in the encoding that permissions_new reads. */
 
 static void internal_permissions(struct http_request *request)
@@ -517,8 +504,6 @@ const struct http_route v1_routes_internal[] = {
     {"/v1/internal/restarted", V1_PUT, RESOURCE_NODE, HTTP_AUTHZ_NAMES,
      .handler = internal_restarted, .agents_only = true, .ignores_dc = true},
     {"/v1/internal/heartbeat", V1_GET, RESOURCE_NODE, HTTP_AUTHZ_ALL, .handler = internal_heartbeat,
-     .agents_only = true, .ignores_dc = true},
-    {"/v1/internal/probes", V1_PUT, RESOURCE_NODE, HTTP_AUTHZ_NAMES, .handler = internal_probes,
      .agents_only = true, .ignores_dc = true},
     {"/v1/internal/rights", V1_GET, RESOURCE_ACL, HTTP_AUTHZ_NAMES, .handler = internal_permissions,
      .agents_only = true},

@@ -213,7 +213,8 @@ static void kv_read(struct http_request *request)
         .flags = HTTP_READ_INDEX_HEADERS | HTTP_READ_SHARED,
         .watch_count = 1,
         .run = kv_run_get,
-        .hold_ms = kv_hold_ms,
+        /* A fence must see every change of the lock at once. */
+        .hold_ms = http_is_from_fence(request) ? NULL : kv_hold_ms,
     };
 
     spec.watches[0].topic = STORE_TOPIC_KV;

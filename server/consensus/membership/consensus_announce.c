@@ -23,12 +23,13 @@ static_assert(2 * CONSENSUS_PEER_STATUS_MS <= CONSENSUS_CHOICE_MS,
 
 void consensus_primary_announce(struct consensus *consensus)
 {
-    const char wanted = consensus->options.primary_follows_lock ? 1 : 0;
+    const char settings[] = {consensus->options.primary_follows_lock ? 1 : 0,
+                             consensus->options.allow_early_failover ? 1 : 0};
 
-    /* Only the leader needs the setting. A lost frame is sent again with the next peer status. */
+    /* Only the leader needs the settings. A lost frame is sent again with the next peer status. */
     if (consensus->leader != 0 && consensus->leader != consensus->id) {
         (void)peers_send(consensus->peers, consensus->leader, MESSAGE_PRIMARY,
-                         slice_from(&wanted, 1));
+                         slice_from(settings, sizeof(settings)));
     }
 }
 

@@ -128,6 +128,21 @@ void consensus_on_primary(struct consensus *consensus, raft_id from, struct slic
 
         peer_status->knows_primary = true;
         peer_status->wants_primary = payload.data[0] != 0;
+        peer_status->announces_early = payload.size >= 2;
+        if (peer_status->announces_early) {
+            peer_status->knows_early = true;
+            peer_status->allows_early = payload.data[1] != 0;
+        }
+    }
+}
+
+void consensus_on_early_setting(struct consensus *consensus, raft_id from, struct slice payload)
+{
+    if (consensus_peer_status_of(consensus, from) != NULL && payload.size > sizeof(uint64_t)) {
+        struct consensus_peer_status *peer_status = peer_status_slot(consensus, from);
+
+        peer_status->knows_early = true;
+        peer_status->allows_early = payload.data[sizeof(uint64_t)] != 0;
     }
 }
 
@@ -139,6 +154,7 @@ bool consensus_vitals_forget(struct consensus *consensus, raft_id id)
     if (had) {
         peer_status_slot(consensus, id)->has_vitals = false;
         peer_status_slot(consensus, id)->knows_primary = false;
+        peer_status_slot(consensus, id)->knows_early = false;
         peer_status_slot(consensus, id)->accepted_level = 0;
         peer_status_slot(consensus, id)->unreached.count = 0;
         peer_status_slot(consensus, id)->state = (struct message_state_report){0};

@@ -39,6 +39,10 @@ struct consensus_peer_status {
      * it since it last connected. */
     bool knows_primary;
     bool wants_primary;
+    /* The same for allow_early_failover. Unless the server announces it, the leader must poll. */
+    bool knows_early;
+    bool allows_early;
+    bool announces_early;
     /* The restrictions in the server's configuration, if it has ever reported them. They are not
      * forgotten when the server disconnects. */
     bool knows_acl;
@@ -69,6 +73,7 @@ void consensus_on_unreached(struct consensus *consensus, raft_id from, struct sl
 bool consensus_vitals_forget(struct consensus *consensus, raft_id id);
 /* Handles a MESSAGE_PRIMARY by recording whether server `from` has primary_follows_lock set. */
 void consensus_on_primary(struct consensus *consensus, raft_id from, struct slice payload);
+void consensus_on_early_setting(struct consensus *consensus, raft_id from, struct slice payload);
 /* Handles a MESSAGE_FEATURE_LEVEL from server `from`. */
 void consensus_on_feature_level(struct consensus *consensus, raft_id from, struct slice payload);
 /* Handles a MESSAGE_ACL from server `from`. */

@@ -37,8 +37,6 @@ static void ties_on_response(void *context, const struct upstream_response *resp
 
     if (response->status == 200 && !agent_set_ties(ties->agent, response->body)) {
         blocking_query_restart(&ties->query, BLOCKING_QUERY_RETRY_MS);
-    } else if (response->status == 200) {
-        client_probes_follow(&ties->probes, response->body);
     }
 }
 
@@ -90,7 +88,6 @@ void client_ties_start(struct client_ties *ties, uv_loop_t *loop, struct agent *
 
     *ties = (struct client_ties){.agent = agent, .config = config};
     agent_await_ties(agent);
-    client_probes_start(&ties->probes, loop, agent, upstream, config);
     blocking_query_start(&ties->query, &options);
 }
 
@@ -119,5 +116,4 @@ void client_ties_stop(struct client_ties *ties)
     upstream_cancel(ties->members_call);
     ties->members_call = NULL;
     blocking_query_stop(&ties->query);
-    client_probes_stop(&ties->probes);
 }

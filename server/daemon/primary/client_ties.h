@@ -11,7 +11,6 @@
 #include "server/agent/agent.h"
 #include "server/cluster/forward/blocking_query.h"
 #include "server/config/config.h"
-#include "server/daemon/early/client_probes.h"
 
 /* State of the blocking query for this node's ties. A zeroed struct means that client_ties_start
  * has not been called, and the other functions then do nothing. */
@@ -19,7 +18,6 @@ struct client_ties {
     struct agent *agent;
     const struct config *config;
     struct blocking_query query;
-    struct client_probes probes;        /* The ties say whether the agent probes a primary. */
     struct upstream_call *members_call; /* the request for the node's Patroni members, or NULL */
     uint64_t members_due_ms;
 };

@@ -139,13 +139,6 @@ static void server_on_acl_changed(void *context)
     }
 }
 
-static struct tls_context *server_check_tls(void *context)
-{
-    const struct server *server = context;
-
-    return server->daemon.agent == NULL ? NULL : agent_check_tls(server->daemon.agent);
-}
-
 static int server_open_consensus(struct server *server, struct errmsg *err)
 {
     const struct config *config = server->daemon.config;
@@ -172,7 +165,6 @@ static int server_open_consensus(struct server *server, struct errmsg *err)
         .metrics = server->daemon.metrics,
         .on_leader_changed = server_on_leader_changed,
         .on_sweep = server_on_sweep,
-        .check_tls = server_check_tls,
         .on_failure_report = server_on_leader_changed,
         .on_acl_changed = server_on_acl_changed,
         .context = server,

@@ -1,88 +1,124 @@
-/* Reports whether early failover is armed for a Patroni cluster, and if not, what is missing. */
+/* Reports whether a Patroni cluster's fences use the short delay, and if not, what is missing. The
+ * fences read this state too: "armed" and "not-fenced" allow them that delay, "forbidden" denies
+ * it, and any other state leaves them with what they knew. */
 
 #include "server/base/json.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
 #include "server/state/early/early.h"
+#include "server/state/patroni/patroni_fence.h"
 
-/* In a description, {Subject} stands for a server or a node. */
+/* In a description, {Subject} stands for a server. */
 static const struct {
     const char *name, *description;
-} reasons[EARLY_REASONS] = {
-    [EARLY_READY] = {"armed", "The lock ends early if the primary is out of service."},
-    [EARLY_OFF] = {"off", "The cluster's configuration does not set proconsul.early_failover."},
-    [EARLY_BAD_CONFIG] = {"invalid-config",
-                          "The cluster's configuration is not valid JSON, or Patroni rejects it."},
-    [EARLY_BAD_DELAY] = {"invalid-delay",
-                         "proconsul.early_failover must be a number of seconds from 3 to 600."},
-    [EARLY_ASYNCHRONOUS] = {"asynchronous", "synchronous_mode is not true."},
-    [EARLY_QUORUM] = {"quorum", "synchronous_mode is quorum, which does not fence the primary."},
-    [EARLY_LOCAL_COMMIT] = {"local-commit",
-                            "synchronous_commit is set so that commits do not wait for a standby."},
-    [EARLY_PAUSED] = {"paused", "The cluster is paused."},
-    [EARLY_STANDBY_CLUSTER] = {"standby-cluster",
-                               "A standby cluster has no synchronous replication."},
-    [EARLY_RACE_BACKOFF] = {"race-backoff", "primary_race_backoff is set."},
-    [EARLY_FAILOVER_KEY] = {"switchover", "A switchover or failover is requested or scheduled."},
-    [EARLY_NO_PRIMARY] = {"no-primary", "No running primary holds the lock."},
-    [EARLY_CITUS] = {"citus", "Citus groups are not supported."},
-    [EARLY_UNTIED] = {"not-tied", "The primary has no service instance that is tied to the lock."},
-    [EARLY_ADDRESS] = {"address-mismatch",
-                       "The primary's postgresql.connect_address and restapi.connect_address must "
-                       "both have the address of its service instance."},
-    [EARLY_NO_SYNC] = {"no-sync-standby", "The primary has no synchronous standby."},
-    [EARLY_NO_SUCCESSOR] = {"no-successor",
-                            "No synchronous standby is running, tied to the lock and allowed to be "
-                            "promoted."},
-    [EARLY_NO_AGENT] = {"no-agent",
-                        "The synchronous standby does not use an agent on its own host."},
-    [EARLY_OLD_PATRONI] = {"old-patroni", "The primary must run Patroni 4.0.6 or later."},
-    [EARLY_FORBIDDEN] = {"forbidden", "allow_early_failover is false on {Subject}."},
-    [EARLY_PENDING] = {"pending", "The probes have not started. If this lasts, the limit of 128 "
-                                  "clusters with early failover has been reached."},
-    [EARLY_NO_RESPONSE] = {"no-report", "There is no report from {Subject}. Check that it runs "
-                                        "Proconsul, and that its agent token may write its node."},
-    [EARLY_UNREACHED] = {"unreached", "The probes from {Subject} have not reached both PostgreSQL "
-                                      "and Patroni's REST API on the primary. Check the firewall."},
-    [EARLY_UNFENCED] =
-        {"not-fenced",
-         "The agent on {Subject} does not see that PostgreSQL waits for the synchronous standbys. "
-         "Check sync_state in the response of the primary's REST API to GET /patroni."},
-    [EARLY_RETAKEN] = {"lock-retaken", "The primary has lost its lock and taken it again. The rule "
-                                       "is armed once Patroni's ttl has passed."},
+} states[] = {
+    [PATRONI_EARLY_OFF] = {"off",
+                           "The cluster's configuration does not set proconsul.early_failover."},
+    [PATRONI_EARLY_BAD_CONFIG] =
+        {"invalid-config", "The cluster's configuration is not valid JSON, or Patroni rejects it."},
+    [PATRONI_EARLY_BAD_DELAY] = {"invalid-delay",
+                                 "proconsul.early_failover must be a number of seconds from 3 to "
+                                 "600, and less than ttl minus loop_wait."},
+    [PATRONI_EARLY_ASYNCHRONOUS] = {"asynchronous", "synchronous_mode is off."},
+    [PATRONI_EARLY_FORBIDDEN] = {"forbidden", "allow_early_failover is false on {Subject}."},
+    [PATRONI_EARLY_PENDING] = {"pending", "Not every server has reported its allow_early_failover. "
+                                          "Check that all servers are running."},
+    [PATRONI_EARLY_PAUSED] = {"paused", "The cluster is paused."},
+    [PATRONI_EARLY_STANDBY_CLUSTER] = {"standby-cluster", "A standby cluster has no primary."},
+    [PATRONI_EARLY_NO_PRIMARY] = {"no-primary", "No member holds the lock."},
+    [PATRONI_EARLY_NOT_FENCED] = {"not-fenced",
+                                  "The lock lasts for its TTL. An early end needs failsafe_mode, "
+                                  "and a running fence on the primary and on a replica."},
+    [PATRONI_EARLY_ARMED] = {"armed", "The lock ends early if the primary's host is silent."},
 };
 
-/* Returns true if the caller may see the keys from which the status is derived. */
-static bool early_is_visible(const struct patroni_cluster *cluster)
+static struct patroni_fence_settings early_settings(const struct patroni_cluster *cluster)
 {
-    const struct slice suffixes[] = {PATRONI_SYNC, PATRONI_FAILOVER, PATRONI_MEMBERS};
-    struct patroni_key key;
-    bool visible = true;
+    return patroni_fence_settings(&cluster->facts.config,
+                                  patroni_holder_version(cluster->txn, cluster->prefix));
+}
 
-    for (size_t i = 0; visible && i < sizeof(suffixes) / sizeof(suffixes[0]); i++) {
-        visible =
-            patroni_sees(cluster, patroni_key(&key, cluster->prefix, suffixes[i], SLICE_EMPTY));
+/* Returns true if the holder's record lets a member end the lock. */
+static bool early_record_is_armed(const struct patroni_cluster *cluster)
+{
+    struct buffer storage = {0};
+    struct kv_entry entry;
+    struct slice name;
+
+    if (!patroni_find(cluster->txn, cluster->prefix, PATRONI_FENCE, SLICE_EMPTY, &entry)) {
+        return false;
     }
-    return visible;
+    struct patroni_fence_record record = patroni_fence_record_parse(entry.value);
+    const bool armed =
+        record.early && patroni_fence_next_name(&record.listed, &name) &&
+        slice_equal(patroni_unescape(record.member_escaped, &storage), cluster->holder);
+
+    buffer_deinit(&storage);
+    return armed;
+}
+
+/* The state of a cluster whose settings ask for the short delay. */
+static enum patroni_early early_short_state(const struct patroni_cluster *cluster, bool off)
+{
+    const struct patroni_config *config = &cluster->facts.config;
+    const struct early_permission permission = early_permission(cluster->txn);
+
+    if (permission.state != EARLY_ALLOWED) {
+        return permission.state == EARLY_FORBIDDEN ? PATRONI_EARLY_FORBIDDEN
+                                                   : PATRONI_EARLY_PENDING;
+    }
+    if (config->paused != TRISTATE_NO) {
+        return PATRONI_EARLY_PAUSED;
+    }
+    if (config->standby != TRISTATE_NO) {
+        return PATRONI_EARLY_STANDBY_CLUSTER;
+    }
+    if (!cluster->held) {
+        return PATRONI_EARLY_NO_PRIMARY;
+    }
+    return !off && early_record_is_armed(cluster) ? PATRONI_EARLY_ARMED : PATRONI_EARLY_NOT_FENCED;
+}
+
+enum patroni_early patroni_early_state(const struct patroni_cluster *cluster)
+{
+    const struct patroni_fence_settings settings = early_settings(cluster);
+
+    switch (settings.choice) {
+    case PATRONI_FENCE_UNSET:
+        return PATRONI_EARLY_OFF;
+    case PATRONI_FENCE_BAD_CONFIG:
+        return PATRONI_EARLY_BAD_CONFIG;
+    case PATRONI_FENCE_BAD_DELAY:
+    case PATRONI_FENCE_NOT_SHORTER:
+        return PATRONI_EARLY_BAD_DELAY;
+    case PATRONI_FENCE_ASYNCHRONOUS:
+        return PATRONI_EARLY_ASYNCHRONOUS;
+    case PATRONI_FENCE_SHORT:
+        break;
+    }
+    return early_short_state(cluster, settings.off);
 }
 
 void patroni_put_early(const struct patroni_cluster *cluster)
 {
-    struct buffer *out = cluster->out;
-    const struct early_status status = early_status(cluster->txn, cluster->leader_key);
+    const enum patroni_early state = patroni_early_state(cluster);
+    const uint32_t delay_ms = early_settings(cluster).setting_ms;
+    const struct slice server = early_permission(cluster->txn).server;
+    struct patroni_key key;
 
-    if (status.reason != EARLY_OFF && !early_is_visible(cluster)) {
+    /* Only the last two states depend on the record. */
+    if (state >= PATRONI_EARLY_NOT_FENCED &&
+        !patroni_sees(cluster, patroni_key(&key, cluster->prefix, PATRONI_FENCE, SLICE_EMPTY))) {
         return;
     }
-    const char *description = reasons[status.reason].description;
-    const bool named = strstr(description, "{Subject}") != NULL && status.detail.size > 0 &&
-                       patroni_may(cluster->view, RESOURCE_NODE, status.detail);
+    const bool named = state == PATRONI_EARLY_FORBIDDEN && server.size > 0 &&
+                       patroni_may(cluster->view, RESOURCE_NODE, server);
 
-    json_member_open(out, "EarlyFailover", '{');
-    json_member_text(out, "State", reasons[status.reason].name);
-    if (status.delay_ms > 0) {
-        json_member_u64(out, "DelayMillis", status.delay_ms);
+    json_member_open(cluster->out, "EarlyFailover", '{');
+    json_member_text(cluster->out, "State", states[state].name);
+    if (delay_ms > 0) {
+        json_member_u64(cluster->out, "DelayMillis", delay_ms);
     }
-    patroni_put_text(cluster, "Description", description,
-                     named ? status.detail : SLICE_LITERAL("one of the nodes"));
-    buffer_append_char(out, '}');
+    patroni_put_text(cluster, "Description", states[state].description,
+                     named ? server : SLICE_LITERAL("one of the servers"));
+    buffer_append_char(cluster->out, '}');
 }

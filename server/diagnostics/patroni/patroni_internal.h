@@ -231,6 +231,22 @@ void patroni_readers_read(struct patroni_cluster *cluster);
 /* Adds the warnings about readers to cluster->prediction, and appends the JSON member
  * LaggingReplicas to the cluster's open object. */
 void patroni_readers_evaluate(struct patroni_cluster *cluster);
+/* Whether the cluster's fences use the short delay. The first state that applies counts. */
+enum patroni_early {
+    PATRONI_EARLY_OFF,
+    PATRONI_EARLY_BAD_CONFIG,
+    PATRONI_EARLY_BAD_DELAY,
+    PATRONI_EARLY_ASYNCHRONOUS,
+    PATRONI_EARLY_FORBIDDEN,
+    PATRONI_EARLY_PENDING,
+    PATRONI_EARLY_PAUSED,
+    PATRONI_EARLY_STANDBY_CLUSTER,
+    PATRONI_EARLY_NO_PRIMARY,
+    PATRONI_EARLY_NOT_FENCED,
+    PATRONI_EARLY_ARMED,
+};
+/* Requires facts.config and the holder. It does not test the caller's permissions. */
+enum patroni_early patroni_early_state(const struct patroni_cluster *cluster);
 /* Appends the JSON member EarlyFailover to the cluster's open object, if the caller may see it. The
  * caller must be allowed to see the key "config". */
 void patroni_put_early(const struct patroni_cluster *cluster);

@@ -232,17 +232,6 @@ void command_encode_early_record(struct buffer *out, const struct early_record *
     early_record_encode(out, record);
 }
 
-void command_encode_early_end(struct buffer *out, const struct early_end *end)
-{
-    encode_header_at(out, COMMAND_EARLY_END, FEATURE_LEVEL_MIN);
-    buffer_put_string(out, end->leader_key);
-    buffer_put_u64(out, end->term);
-    buffer_put_u64(out, end->target_id);
-    buffer_put_u64(out, end->written_index);
-    buffer_put_u32(out, end->delay_ms);
-    buffer_put_string(out, end->standby);
-}
-
 /* The options need no higher version, because they fill bytes that every server skips below
  * FEATURE_LEVEL_1_3. They therefore also hold if the level rises while the command is under way. */
 void command_encode_restore_with(struct buffer *out, enum command_restore_step step,

@@ -165,35 +165,16 @@ bool patroni_standby_next(struct slice *standbys, struct slice *name)
     return true;
 }
 
-/* `rows` is an array with the rows of pg_stat_replication. */
-static bool commits_wait_for(struct slice rows, struct slice standby)
+bool patroni_standbys_have(struct slice standbys, struct slice member)
 {
-    struct slice row;
-    bool waits = false;
-
-    while (patroni_json_next(&rows, &row)) {
-        const struct slice name = patroni_json_text(patroni_json_get(row, "application_name"));
-        const struct slice state = patroni_json_get(row, "sync_state");
-
-        /* A replica in the state "potential" or "quorum" could acknowledge a commit instead. */
-        if (!patroni_json_is(state, "sync async")) {
-            return false;
-        }
-        waits |= patroni_json_is(state, "sync") && slice_equal_nocase(name, standby);
-    }
-    return waits;
-}
-
-bool patroni_api_is_fenced(struct slice body, struct slice standbys)
-{
-    const struct slice rows = patroni_json_get(body, "replication");
-    bool fenced = standbys.size > 0 && patroni_json_get(body, "pause").size == 0;
     struct slice standby;
 
-    while (fenced && patroni_standby_next(&standbys, &standby)) {
-        fenced = commits_wait_for(rows, standby);
+    while (patroni_standby_next(&standbys, &standby)) {
+        if (slice_equal_nocase(standby, member)) {
+            return true;
+        }
     }
-    return fenced;
+    return false;
 }
 
 /* Returns `text` without the characters of `set` at either end. */

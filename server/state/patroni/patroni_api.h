@@ -30,11 +30,6 @@ enum patroni_readiness {
  * response, or PATRONI_READY if there is none. */
 enum patroni_readiness patroni_api_readiness(struct slice body, enum patroni_readiness before);
 
-/* Returns true if every commit waits for all of `standbys`, the list in a cluster's "sync" key.
- * PostgreSQL must report each of them as "sync", and no replica that could take its place. Patroni
- * must not be paused, because it does not maintain synchronous_standby_names then. */
-bool patroni_api_is_fenced(struct slice body, struct slice standbys);
-
 /* Who has sent a response. A text is empty if it is not stated, or has an escape sequence. Patroni
  * states its name only since version 3.2. */
 struct patroni_identity {
@@ -134,5 +129,7 @@ int64_t patroni_standbys_take_count(struct slice *standbys);
 bool patroni_standbys_match(struct slice standbys, struct slice name);
 /* Takes the first name from the comma-separated `*standbys`. Returns false if the list is empty. */
 bool patroni_standby_next(struct slice *standbys, struct slice *name);
+/* Returns true if that list has `member`. Patroni ignores case there. */
+bool patroni_standbys_have(struct slice standbys, struct slice member);
 
 #endif

@@ -16,8 +16,7 @@
 struct patroni_config {
     struct slice text; /* If it is empty, the key is missing and the fields have the defaults. */
     bool malformed;    /* The text is not a JSON object, so everything is unclear. */
-    /* The name of a setting for which every release rejects the edit, or NULL. Early failover
-     * depends on it, so a change of the conditions needs a new feature level. */
+    /* The name of a setting for which every release rejects the edit, or NULL. */
     const char *rejected;
     const char *rejected_by_3; /* the same for a setting that only Patroni 3 may reject */
     const char *unclear_mode;  /* the name of a mode below whose value is unclear, or NULL */

@@ -3,31 +3,6 @@
 #include "kv/util/macros.h"
 #include "server/state/patroni/patroni_json.h"
 
-/* Returns a JSON number times 1000. Returns 0 unless it has only digits and an optional fraction,
- * and is below a million. */
-static uint32_t thousandths(struct slice number)
-{
-    uint32_t whole = 0, fraction = 0, unit = 0;
-    bool after_point = false;
-
-    for (size_t i = 0; i < number.size; i++) {
-        const uint32_t digit = (uint32_t)(number.data[i] - '0');
-
-        if (number.data[i] == '.') {
-            after_point = true;
-            unit = 100;
-        } else if (digit > 9 || (!after_point && whole >= 100000)) {
-            return 0;
-        } else if (after_point) {
-            fraction += digit * unit;
-            unit /= 10;
-        } else {
-            whole = 10 * whole + digit;
-        }
-    }
-    return 1000 * whole + fraction;
-}
-
 enum patroni_fence_choice patroni_fence_setting(struct slice config, uint32_t *delay_ms)
 {
     if (!patroni_json_is_object(config)) {
@@ -35,7 +10,7 @@ enum patroni_fence_choice patroni_fence_setting(struct slice config, uint32_t *d
     }
     const struct slice value =
         patroni_json_get(patroni_json_get(config, "proconsul"), "early_failover");
-    const uint32_t ms = thousandths(value);
+    const uint32_t ms = patroni_json_thousandths(value);
 
     if (value.size == 0 || patroni_json_is(value, PATRONI_JSON_NO)) {
         return PATRONI_FENCE_UNSET;

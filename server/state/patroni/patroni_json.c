@@ -525,3 +525,26 @@ bool patroni_json_is(struct slice value, const char *words)
     }
     return false;
 }
+
+uint32_t patroni_json_thousandths(struct slice number)
+{
+    uint32_t whole = 0, fraction = 0, unit = 0;
+    bool after_point = false;
+
+    for (size_t i = 0; i < number.size; i++) {
+        const uint32_t digit = (uint32_t)(number.data[i] - '0');
+
+        if (number.data[i] == '.') {
+            after_point = true;
+            unit = 100;
+        } else if (digit > 9 || (!after_point && whole >= 100000)) {
+            return 0;
+        } else if (after_point) {
+            fraction += digit * unit;
+            unit /= 10;
+        } else {
+            whole = 10 * whole + digit;
+        }
+    }
+    return 1000 * whole + fraction;
+}

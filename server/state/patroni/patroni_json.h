@@ -66,6 +66,9 @@ bool patroni_json_next(struct slice *rest, struct slice *element);
 /* Returns the whole part of a decimal number, with or without quotes. Returns 0 if `value` is
  * anything else, has a sign or an exponent, or exceeds 64 bits. */
 uint64_t patroni_json_number(struct slice value);
+/* Returns a JSON number times 1000. Returns 0 unless it has only digits and an optional fraction,
+ * and is below a million. */
+uint32_t patroni_json_thousandths(struct slice number);
 /* Sets `*out` to the whole part of a number, or of a string with a decimal integer. Returns false
  * and leaves it alone for anything else. The result's magnitude is at most INT64_MAX / 4. */
 bool patroni_json_whole(struct slice value, int64_t *out);

@@ -171,3 +171,19 @@ bool patroni_session_is_paused(struct store_txn *txn, const struct uuid *session
     store_scan_end(&scan);
     return paused;
 }
+
+uint64_t patroni_namesake_index(struct store_txn *txn, const struct session *session)
+{
+    struct session_scan scan;
+    struct session other;
+    uint64_t index = 0;
+
+    session_scan_begin_node(&scan, txn, session->node);
+    while (session_scan_next(&scan, &other)) {
+        if (slice_equal(other.name, session->name) && !uuid_equal(&other.id, &session->id)) {
+            index = max_u64(index, other.create_index);
+        }
+    }
+    session_scan_end(&scan);
+    return index;
+}

@@ -73,5 +73,9 @@ bool patroni_member_find(struct store_txn *txn, struct slice prefix, struct slic
 uint64_t patroni_holder_version(struct store_txn *txn, struct slice prefix);
 /* Returns true if the session belongs to a Patroni member whose cluster is paused. */
 bool patroni_session_is_paused(struct store_txn *txn, const struct uuid *session);
+/* Returns the highest CreateIndex of the other sessions that have the name of `session`, or 0.
+ * Patroni creates one when it restarts. A session on another node may belong to anyone, and does
+ * not count. */
+uint64_t patroni_namesake_index(struct store_txn *txn, const struct session *session);
 
 #endif

@@ -21,7 +21,6 @@ enum {
     RETRY_PAUSE_MS_MAX = 1800, /* a delay of 1 s, and a jitter of up to 0.8 s */
     SPREAD_MS = 700,           /* The withdrawal must reach all agents before the demotion. */
     CYCLE_SLACK_MS = 2500,     /* A healthy primary's renewal can be this late. */
-    FAILSAFE_MS = 2000,        /* the timeout of the requests to the other members */
     DATE_BYTES_MAX = 40,
     CONFIG_BYTES_MAX = 64 * 1024, /* A larger key is not read, because that happens often. */
 };
@@ -40,17 +39,15 @@ struct patroni_timing patroni_timing_of(struct slice text, uint64_t version)
 
     if (timeouts.unclear) {
         return (struct patroni_timing){.loop_wait_ms = timeouts.loop_wait_ms,
-                                       .demotion_ms = UINT32_MAX,
                                        .withdrawal_ms = span_ms - early_ms};
     }
     /* A standby leader is in recovery already, so Patroni leaves it running. */
-    return (struct patroni_timing){
-        .demotes = text.size > 0 && config.failsafe == TRISTATE_NO &&
-                   config.paused == TRISTATE_NO && config.standby == TRISTATE_NO,
-        .loop_wait_ms = timeouts.loop_wait_ms,
-        .demotion_ms = span_ms + (config.failsafe != TRISTATE_NO ? FAILSAFE_MS : 0),
-        .request_ms = (uint32_t)(retry_s * MS_PER_S / 3),
-        .withdrawal_ms = span_ms - early_ms};
+    return (struct patroni_timing){.demotes = text.size > 0 && config.failsafe == TRISTATE_NO &&
+                                              config.paused == TRISTATE_NO &&
+                                              config.standby == TRISTATE_NO,
+                                   .loop_wait_ms = timeouts.loop_wait_ms,
+                                   .request_ms = (uint32_t)(retry_s * MS_PER_S / 3),
+                                   .withdrawal_ms = span_ms - early_ms};
 }
 
 struct patroni_timing patroni_timing_find(struct store_txn *txn, struct slice leader_key)

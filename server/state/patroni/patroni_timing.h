@@ -8,13 +8,10 @@
 #include "kv/store.h"
 
 /* If the timeouts are unclear (patroni_config.h), nothing is predicted: `demotes` is false,
- * `demotion_ms` is UINT32_MAX, and `request_ms` is 0. An unclear mode only clears `demotes`. */
+ * and `request_ms` is 0. An unclear mode only clears `demotes`. */
 struct patroni_timing {
     bool demotes; /* The cluster's primary demotes itself whenever it loses the servers. */
     uint32_t loop_wait_ms;
-    /* A primary that is cut off from all other hosts begins to demote itself within this time,
-     * unless the cluster is paused. */
-    uint32_t demotion_ms;
     uint32_t request_ms; /* Patroni gives up on a request after this time, except on a watch. */
     /* The primary's name must be withdrawn this long after its last contact with the servers. */
     uint32_t withdrawal_ms;

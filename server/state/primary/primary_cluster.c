@@ -48,6 +48,24 @@ bool primary_node_is_server(struct store_txn *txn, struct slice node)
            store_has(txn, STORE_SERVICE, catalog_key_slice(&key));
 }
 
+bool primary_agent_is_beside(struct store_txn *txn, const struct primary_tie *tie)
+{
+    struct catalog_node node;
+
+    if (!primary_node_is_server(txn, tie->node)) {
+        return true;
+    }
+    const char *dot = memchr(tie->address.data, '.', tie->address.size);
+    struct slice label = tie->address;
+
+    if (dot != NULL) {
+        label.size = (size_t)(dot - label.data);
+    }
+    return slice_equal_nocase(tie->node, tie->address) || slice_equal_nocase(tie->node, label) ||
+           (catalog_node_find(txn, tie->node, &node) &&
+            slice_equal_nocase(node.address, tie->address));
+}
+
 /* Returns the ModifyIndex of the node's serfHealth check if that is critical, and otherwise 0. */
 static uint64_t node_failed_index(struct store_txn *txn, struct slice node)
 {

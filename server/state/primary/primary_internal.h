@@ -146,6 +146,10 @@ bool primary_remembered_valid(struct slice key, struct slice value);
 
 /* Returns true if `node` is a server. */
 bool primary_node_is_server(struct store_txn *txn, struct slice node);
+/* Returns true if the agent of the tie's node runs on the member's host. A server need not, because
+ * Patroni may reach it through a load balancer. It counts only if the instance has its address or
+ * its name. */
+bool primary_agent_is_beside(struct store_txn *txn, const struct primary_tie *tie);
 
 /* Makes primary_update_finish evaluate the ties to the leader key `prefix` + `rest`. */
 void primary_update_cluster_later(struct primary_update *update, struct slice prefix,

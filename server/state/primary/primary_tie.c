@@ -5,6 +5,7 @@
 #include <assert.h>
 
 #include "server/state/patroni/patroni.h"
+#include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/claim.h"
 #include "server/state/tables/catalog_write.h"
 #include "server/state/tables/feature_level.h"
@@ -193,4 +194,24 @@ void primary_tie_remove(struct primary_update *update, struct primary_tie tie)
     primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
     tie.flags = 0;
     tie_announce(update, &tie, before);
+}
+
+static bool tie_is_contradicted(struct store_txn *txn, const struct primary_tie *tie)
+{
+    struct patroni_member member;
+    struct slice prefix;
+
+    if (!patroni_leader_key(tie->leader_key, &prefix) ||
+        !patroni_member_find(txn, prefix, tie->member, &member)) {
+        return false;
+    }
+    if (tie_is(tie, PRIMARY_REPLICA)) {
+        return !patroni_member_replicates(member.value);
+    }
+    return !patroni_member_leads(member.value);
+}
+
+unsigned primary_agent_flags(struct store_txn *txn, const struct primary_tie *tie)
+{
+    return tie->flags | (tie_is_contradicted(txn, tie) ? PRIMARY_CONTRADICTED : 0U);
 }

@@ -119,4 +119,7 @@ bool primary_is_member_key(struct slice key);
  * case while the rule is off. */
 bool primary_member_exists(struct store_txn *txn, struct slice service_id);
 
+/* Returns the flags of `tie` that its agent is to receive: tie->flags, and enum primary_hint. */
+unsigned primary_agent_flags(struct store_txn *txn, const struct primary_tie *tie);
+
 #endif

@@ -43,7 +43,7 @@ FILTERED = (
 )
 # These endpoints exist only on the server port, where test_tls.py and test_rpc.py test them.
 FOR_AGENTS = (
-    r"/v1/internal/(node/|service/|ties/|feed|catalog|note|probes|restarted|rights|heartbeat"
+    r"/v1/internal/(node/|service/|ties/|feed|catalog|note|restarted|rights|heartbeat"
     r"|patroni-members/|dump/.*|nothing|large-call|acl/(policies|roles)/|acl/\w+-batch|ca/.*"
     r"|query/.*)"
 )

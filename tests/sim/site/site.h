@@ -102,7 +102,6 @@ struct site {
     bool probes;             /* The probes and the checks of site_promise.c run. */
     bool random_settings;    /* The servers do not use the default settings. */
     bool acl;                /* ACLs are enabled, and deny by default. */
-    bool synchronous;        /* Patroni uses synchronous_mode (site_sync.c). */
     bool replicating;        /* Patroni reports WAL positions (site_readers.c). */
     bool changes;            /* The run has the changes of site_change.c. */
     bool fleet;              /* The run has the changes and the checks of site_fleet.c. */
@@ -199,32 +198,6 @@ void patroni_main(void *context);
 /* Appends the body with which the REST API on the node responds to a check. */
 void patroni_describe(const struct node *node, struct buffer *body);
 
-/* --- site_sync.c. These functions are used only with site.synchronous. Those that take a
- * `response` send requests as the node's Patroni, and use it as scratch space. --- */
-
-/* Starts the commits, and the check that none is lost. */
-void sync_start(void);
-/* The body of the thread that accepts connections on PostgreSQL's port. */
-void sync_serve(void *context);
-/* Appends the response of the REST API to GET /patroni. */
-void sync_describe(const struct node *node, struct buffer *body);
-/* Reads the sync key. Returns false if the request fails. */
-bool sync_read(const struct node *node, struct buffer *response);
-/* Returns whether a replica that has found the leader lock free may take it. */
-bool sync_may_lead(const struct node *node, struct buffer *response);
-/* Prepares the promotion of the lock's holder. Returns false if it must be postponed. */
-bool sync_promote(const struct node *node, struct buffer *response);
-/* Chooses the primary's synchronous standby, on the basis of the last sync_read. */
-void sync_lead(const struct node *node, struct buffer *response);
-/* Makes a replica follow `holder`. */
-void sync_follow(const struct node *node, const struct node *holder);
-/* Turns early failover on, and then takes the primary out of service, or only seems to. */
-void fault_fence(void);
-/* Lets the observation of the fence grow too old, and then makes the leader resume its term. */
-void fault_resume(void);
-/* Restarts all servers, or all other hosts, while the primary is off, cut off or slow to return. */
-void fault_absence(void);
-
 /* --- site_readers.c. These functions are used only with site.replicating. --- */
 
 /* Writes the further JSON members of the node's member key, each after a comma. */
@@ -294,9 +267,7 @@ enum check {
     CHECK_VOTER,
     CHECK_SPACE,
     CHECK_CLUSTER,
-    CHECK_DURABLE,
     CHECK_NEEDLESS,
-    CHECK_EARLY,
     CHECK_READERS,
     CHECK_ISOLATION,
     CHECK_CORRECTED,

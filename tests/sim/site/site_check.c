@@ -39,10 +39,6 @@
  *   to another site.
  * - session: Patroni's session does not end within its TTL of a renewal, except after a restore,
  *   a rebuild or SIGTERM.
- * - durable: An early failover loses no acknowledged commit, and needs a recent observation of
- *   the fence. With "resume", the leader resumes its term while that observation is too old.
- *   With "absence", all servers restart, and only an absent primary that has demoted itself
- *   loses its lock.
  *
  * These need --probes:
  * - available: While the leader reaches a majority, reads and renewals succeed within 2 s,
@@ -91,9 +87,7 @@ static struct {
     [CHECK_CORRECTED] = {.name = "corrected", .allowed = SECOND},
     [CHECK_ASKED] = {.name = "asked"},
     [CHECK_IDENTITY] = {.name = "identity"},
-    [CHECK_DURABLE] = {.name = "durable"},
     [CHECK_NEEDLESS] = {.name = "needless"},
-    [CHECK_EARLY] = {.name = "early"},
     [CHECK_VOTER] = {.name = "voter"},
     [CHECK_SPACE] = {.name = "space", .allowed = 5 * SECOND},
 };

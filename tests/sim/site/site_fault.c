@@ -645,18 +645,16 @@ static struct fault server_faults[] = {
     {"blip", fault_blip, KIND_ALONE},       {"transfer", fault_transfer, KIND_ALONE},
     {"commit", fault_commit, KIND_ALONE},   {"move", fault_move, KIND_ALONE},
     {"reuse", fault_reuse, KIND_ALONE},     {"suspend", fault_suspend, KIND_ALONE},
-    {"replace", fault_replace, KIND_ALONE}, {"fence", fault_fence, KIND_ALONE},
-    {"lag", fault_lag, KIND_ALONE},         {"power", fault_power, KIND_ALONE},
-    {"forge", fault_forge, KIND_ALONE},     {"unseen", fault_unseen, KIND_ALONE},
-    {"damage", fault_damage, KIND_ALONE},   {"errors", fault_errors, KIND_ALONE},
-    {"readers", fault_readers, KIND_ALONE}, {"doubt", fault_doubt, KIND_ALONE},
-    {"change", fault_change, KIND_ALONE},   {"fleet", fault_fleet, KIND_ALONE},
-    {"crowd", fault_crowd, KIND_ALONE},     {"resume", fault_resume, KIND_ALONE},
+    {"replace", fault_replace, KIND_ALONE}, {"lag", fault_lag, KIND_ALONE},
+    {"power", fault_power, KIND_ALONE},     {"forge", fault_forge, KIND_ALONE},
+    {"unseen", fault_unseen, KIND_ALONE},   {"damage", fault_damage, KIND_ALONE},
+    {"errors", fault_errors, KIND_ALONE},   {"readers", fault_readers, KIND_ALONE},
+    {"doubt", fault_doubt, KIND_ALONE},     {"change", fault_change, KIND_ALONE},
+    {"fleet", fault_fleet, KIND_ALONE},     {"crowd", fault_crowd, KIND_ALONE},
     {"size", fault_size, KIND_ALONE},       {"backup", fault_backup, KIND_ALONE},
     {"names", fault_names, KIND_ALONE},     {"empty", fault_empty, KIND_ALONE},
-    {"entries", fault_entries, KIND_ALONE}, {"absence", fault_absence, KIND_ALONE},
-    {"late", fault_late, KIND_ALONE},       {"removal", fault_removal, KIND_ALONE},
-    {"overdue", fault_overdue, KIND_ALONE},
+    {"entries", fault_entries, KIND_ALONE}, {"late", fault_late, KIND_ALONE},
+    {"removal", fault_removal, KIND_ALONE}, {"overdue", fault_overdue, KIND_ALONE},
 };
 
 /* These faults run with the probes. The last seven run only if they are selected. */
@@ -718,11 +716,8 @@ void fault_prepare(void)
     const struct fault *fault = fault_named(site.only_fault);
 
     site.probes |= fault_among(probed_faults, PROBED_FAULTS, site.only_fault) != NULL;
-    site.synchronous =
-        fault != NULL && (fault->inject == fault_fence || fault->inject == fault_resume ||
-                          fault->inject == fault_absence);
     site.replicating = fault != NULL && fault->inject == fault_readers;
-    if (site.synchronous || site.replicating) {
+    if (site.replicating) {
         site.rule = true;
         site.setup = SETUP_AGENTS;
     }

@@ -215,9 +215,6 @@ static uint64_t packet_arrival(struct host *source, const struct sockaddr_in *to
 
 static struct file *file_bound(const struct host *host, enum kind kind, in_port_t port)
 {
-    if (host->database_closed && (ntohs(port) == PORT_POSTGRESQL || ntohs(port) == PORT_REST)) {
-        return NULL;
-    }
     for (int i = 0; i < descriptor_count; i++) {
         struct file *file = descriptors[i].file;
 

@@ -30,7 +30,7 @@
  * site_crowd.c starts. */
 enum { HOSTS_MAX = 14, CROWD_HOSTS = 100, ALL_HOSTS = HOSTS_MAX + CROWD_HOSTS };
 enum { PORT_SERVER = 8300, PORT_GOSSIP = 8301, PORT_HTTP = 8500, PORT_DNS = 8600 };
-enum { PORT_POSTGRESQL = 5432, PORT_REST = 8008 /* Patroni's REST API */ };
+enum { PORT_REST = 8008 /* Patroni's REST API */ };
 
 /* The kinds of traffic that a partition can block. */
 enum traffic { TRAFFIC_SERVER = 1, TRAFFIC_GOSSIP = 2, TRAFFIC_ALL = 3 };
@@ -53,8 +53,7 @@ struct host {
     /* For each other host, the kinds of traffic (an enum traffic mask) that cannot pass between it
      * and this host. */
     unsigned blocked[ALL_HOSTS];
-    bool database_closed; /* PostgreSQL and the REST API refuse connections. */
-    bool committed;       /* A store transaction has been committed during this step. */
+    bool committed; /* A store transaction has been committed during this step. */
     uint16_t last_port;
 };
 

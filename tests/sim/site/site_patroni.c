@@ -1,6 +1,6 @@
 /* A model of Patroni with `register_service: true`. It writes the sessions, keys, service and check
  * that patroni/dcs/consul.py writes, through the HTTP API of its local agent. PostgreSQL changes
- * its role instantly, and every replica is fit to be promoted unless site.synchronous is set. */
+ * its role instantly, and every replica is fit to be promoted. */
 
 #include <jansson.h>
 #include <stdio.h>
@@ -42,10 +42,6 @@ void patroni_describe(const struct node *node, struct buffer *body)
 
 static int patroni_on_check(void *context, struct slice request, struct buffer *body)
 {
-    if (slice_starts_with(request, SLICE_LITERAL("GET /patroni"))) {
-        sync_describe(&site.nodes[process_current()->host->index], body);
-        return 200;
-    }
     if (slice_starts_with(request, SLICE_LITERAL("GET /leader"))) {
         return doubt_respond(&site.nodes[process_current()->host->index], body);
     }
@@ -315,17 +311,12 @@ static bool patroni_cycle(const struct node *node, struct buffer *response)
     const enum role before = patroni->role;
     enum owner owner;
 
-    /* Patroni reads all keys at once. A primary's view of the sync key is therefore never newer
-     * than its view of the lock. */
-    if (!patroni_keep_session(node, response) || (site.synchronous && !sync_read(node, response)) ||
+    if (!patroni_keep_session(node, response) ||
         !patroni_read_owner(node, LEADER_KEY, &owner, response)) {
         return false;
     }
     bool holds = owner == OWNER_SESSION;
 
-    if (site.synchronous && owner == OWNER_OTHER) {
-        sync_follow(node, &site.nodes[patroni->read_writer]);
-    }
     if (now < site.paused_until) {
         /* In maintenance mode, PostgreSQL keeps its role. A replica gives up the leader lock, and a
          * primary tries to acquire it. */
@@ -340,15 +331,9 @@ static bool patroni_cycle(const struct node *node, struct buffer *response)
         patroni->yields_until = now + YIELD_TIME;
         (void)patroni_delete(node, LEADER_KEY);
         holds = false;
-    } else if (!holds && owner != OWNER_OTHER && now >= patroni->yields_until &&
-               (!site.synchronous || sync_may_lead(node, response))) {
+    } else if (!holds && owner != OWNER_OTHER && now >= patroni->yields_until) {
         holds = patroni_acquire(node, LEADER_KEY, owner, node->host->name, response);
         patroni->gave_up_lock &= !holds;
-    }
-    if (site.synchronous && holds && before == ROLE_PRIMARY) {
-        sync_lead(node, response);
-    } else if (site.synchronous && holds) {
-        holds = sync_promote(node, response);
     }
     if (before == ROLE_PRIMARY && !holds && !patroni->switchover_requested &&
         !patroni->gave_up_lock) {
@@ -382,9 +367,6 @@ void patroni_main(void *context)
         patroni->timeline = before.timeline;
     }
     (void)thread_start(patroni_serve, patroni);
-    if (site.synchronous) {
-        (void)thread_start(sync_serve, NULL);
-    }
     for (;;) {
         const uint64_t began = now, trouble = promise_trouble(node);
         const bool reached = patroni_cycle(node, &response);

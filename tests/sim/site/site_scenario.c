@@ -100,9 +100,6 @@ void scenario_main(void *context)
         node_start(&site.nodes[i]);
         thread_sleep(random_from(&site.random, 0, 100 * MS));
     }
-    if (site.synchronous) {
-        sync_start();
-    }
     create_tokens();
     if (site.busy) {
         (void)thread_start(writer_main, NULL);

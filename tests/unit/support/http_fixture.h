@@ -307,15 +307,6 @@ void consensus_note(struct consensus *consensus, const struct journal_entry *not
     (void)note;
 }
 
-void consensus_exchange_probes(struct consensus *consensus, struct slice node, struct slice report,
-                               struct buffer *out)
-{
-    (void)consensus;
-    (void)node;
-    (void)report;
-    buffer_put_u64(out, 0);
-}
-
 void consensus_hear_agent(struct consensus *consensus, struct slice node, const struct uuid *id,
                           enum consensus_agent_state state)
 {

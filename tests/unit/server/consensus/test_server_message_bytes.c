@@ -46,9 +46,8 @@ static const struct {
     {MESSAGE_TIMERS, 36,
      "01000000000000000200000000000000a1a200000000000000000000000000af03000000000000000400000000000"
      "00005000000000000000100000073"},
-    {MESSAGE_PROBE_POLL, 37, "0100010000000000"},
-    {MESSAGE_PROBE_REPORT, 38,
-     "0100010000000000010200000000000000ad4286d1ba1b2f3c0103000000040000000500000006000000"},
+    {MESSAGE_EARLY_POLL, 37, "0100010000000000"},
+    {MESSAGE_EARLY_SETTING, 38, "010001000000000001*"},
     {MESSAGE_UNREACHED, 39, "03000000000000000400000000000000"},
     {MESSAGE_STATE_REPORT, 40,
      "010000000000000002000000000000000300000000000000040000000000000005000000000000000100010001a1a"
@@ -222,26 +221,16 @@ static void send_agents(struct consensus *consensus)
     consensus_agents_deinit(consensus);
 }
 
-static void send_probes(struct consensus *consensus)
+static void send_early_poll(struct consensus *consensus)
 {
-    struct consensus_probed cluster = {.plan.delay_ms = 1};
-    const struct early_report report = {.target_id = 2,
-                                        .prober = early_prober_of(SLICE_LITERAL("node")),
-                                        .reached = true,
-                                        .silent_ms = 3,
-                                        .alive_ago_ms = 4,
-                                        .fenced_ago_ms = 5,
-                                        .age_ms = 6};
-
-    TAILQ_INIT(&consensus->probes.clusters);
-    TAILQ_INSERT_TAIL(&consensus->probes.clusters, &cluster, entry);
+    consensus->peer_statuses.list[0] = (struct consensus_peer_status){.id = 2};
+    consensus->peer_statuses.count = 1;
+    consensus_on_primary(consensus, 2, SLICE_LITERAL("\1"));
     consensus->role = RAFT_LEADER;
-    consensus_probe_sweep(consensus, NOW_MS);
+    consensus_early_sweep(consensus, 0x10001);
 
     consensus->options.allow_early_failover = true;
-    consensus_on_probe_poll(consensus, 2, buffer_slice(&sent[MESSAGE_PROBE_POLL]));
-    early_report_put(&sent[MESSAGE_PROBE_REPORT], &report); /* The cluster has no running probe. */
-    TAILQ_REMOVE(&consensus->probes.clusters, &cluster, entry);
+    consensus_on_early_poll(consensus, 2, buffer_slice(&sent[MESSAGE_EARLY_POLL]));
 }
 
 /* The server has only the parts that the senders read. */
@@ -257,7 +246,7 @@ static void send_as_server(void)
     consensus.leader = 2;
     send_announcements(&consensus);
     send_agents(&consensus);
-    send_probes(&consensus);
+    send_early_poll(&consensus);
     buffer_deinit(&consensus.scratch);
     store_close(consensus.store);
     assert_int_equal(uv_loop_close(&loop), 0);

@@ -15,7 +15,6 @@
 #include "server/cluster/feed/feed_record.h"
 #include "server/cluster/feed/subscription.h"
 #include "server/gossip/membership_internal.h"
-#include "server/state/early/early.h"
 #include "server/state/primary/node_members.h"
 #include "tests/unit/support/pinned.h"
 #include "tests/unit/support/records_fixture.h"
@@ -260,7 +259,6 @@ static void each_flag_of_a_tie_keeps_its_bit(void **state)
     EXPECT_NUMBER(PRIMARY_REMOTE, 256);
     EXPECT_NUMBER(PRIMARY_OUTDATED, 512);
     EXPECT_NUMBER(PRIMARY_MOVED, 1024);
-    EXPECT_NUMBER(PRIMARY_PROBES, 8192);
     EXPECT_NUMBER(PRIMARY_CONTRADICTED, 16384);
     EXPECT_NUMBER(PRIMARY_REFUSED, 1 << 16);
     EXPECT_NUMBER(PRIMARY_UNANSWERED, 1 << 17);
@@ -291,31 +289,6 @@ static void a_patroni_member_keeps_its_bytes(void **state)
                                                  .api_url = TEXT("u"),
                                                  .eligible = true});
     expect_codec("a member", &out, recode_member, "010000006b 0100000073 010000006e 0100000075 01");
-}
-
-static void recode_target(struct slice bytes, struct buffer *out)
-{
-    struct reader it = reader_from(bytes);
-    struct early_target target;
-
-    assert_true(early_target_next(&it, &target));
-    early_target_put(out, &target);
-}
-
-/* test_server_message_bytes pins the report on a target. */
-static void the_target_of_a_probe_keeps_its_bytes(void **state)
-{
-    struct buffer out = {0};
-
-    (void)state;
-    early_target_put(&out,
-                     &(struct early_target){
-                         .id = 2, .host = "h", .ports = {3, 4}, .https = true, .standbys = "s"});
-    expect_codec("a target", &out, recode_target,
-                 "0200000000000000 0100000068 03000000 04000000 01 0100000073");
-    EXPECT_NUMBER(EARLY_DUTY_CONNECT, 1);
-    EXPECT_NUMBER(EARLY_DUTY_OBSERVE, 2);
-    EXPECT_NUMBER(EARLY_NEVER, 0xffffffff);
 }
 
 /* --- permissions --- */
@@ -415,7 +388,6 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_mirror_of_0_9_0_keeps_its_names_views_and_facts),
         cmocka_unit_test(each_flag_of_a_tie_keeps_its_bit),
         cmocka_unit_test(a_patroni_member_keeps_its_bytes),
-        cmocka_unit_test(the_target_of_a_probe_keeps_its_bytes),
         cmocka_unit_test(permissions_keep_their_bytes),
         cmocka_unit_test(the_gossip_tags_and_the_list_of_servers_keep_their_texts),
     };

@@ -1,100 +1,29 @@
-/* Tests the conditions for early failover in a cluster's keys, and the command that ends the
- * primary's session. In this file, JSON is written with single quotes. */
+/* Tests whose reads wait for the next holder of a lock, and the command with which version 1.3
+ * ends a primary's session. tests/stability replays more of those commands. In this file, JSON is
+ * written with single quotes. */
 
 #include "tests/unit/support/state_fixture.h"
 
 #include "kv/util/macros.h"
 #include "server/state/commands/command.h"
-#include "server/state/patroni/patroni_api.h"
 #include "server/state/patroni/patroni_json.h"
+#include "server/state/primary/lock_wait.h"
 #include "tests/unit/support/unit.h"
 
 #define LEADER_KEY SLICE_LITERAL("service/pg/leader")
 #define ON "'proconsul':{'early_failover':5}"
 #define CONFIG(more) "{'synchronous_mode':true," ON more "}"
-#define DELAY(value) "{'synchronous_mode':true,'proconsul':{'early_failover':" value "}}"
-#define COMMIT(value) CONFIG(",'postgresql':{'parameters':{" value "}}")
+#define STRICT(more) CONFIG(",'synchronous_mode_strict':true," more)
 #define PRIMARY(api, more)                                                                         \
     "{'conn_url':'postgres://a:5432/p','api_url':'" api "','state':'running'," more "}"
 #define VERSION(text) PRIMARY("http://a:8008/patroni", "'role':'primary','version':'" text "'")
-#define LOCAL_IN(section) CONFIG(",'postgresql':{'" section "':{'synchronous_commit':'local'}}")
 #define REPLICA(host, more)                                                                        \
     "{'conn_url':'postgres://" host ":5432/p','role':'replica','state':'running'" more "}"
-
-/* Each case changes one key of a cluster that meets all conditions. */
-static const struct {
-    const char *key, *value;
-    enum early_reason reason;
-} cases[] = {
-    {"config", "{'synchronous_mode':true}", EARLY_OFF},
-    {"config", "{'synchronous_mode':true,'x':{" ON "}}", EARLY_OFF},
-    {"config", DELAY("0"), EARLY_OFF},
-    {"config", DELAY("null"), EARLY_OFF},
-    {"config", DELAY("3"), EARLY_READY},
-    {"config", DELAY("3.5"), EARLY_READY},
-    {"config", DELAY("2.999"), EARLY_BAD_DELAY},
-    {"config", DELAY("-5"), EARLY_BAD_DELAY},
-    {"config", DELAY("true"), EARLY_BAD_DELAY},
-    {"config", DELAY("'5s'"), EARLY_BAD_DELAY},
-    {"config", DELAY("4294972.296"), EARLY_BAD_DELAY},
-    {"config", "{'synchronous_mode':true," ON, EARLY_BAD_CONFIG},
-    {"config", CONFIG("") "x", EARLY_BAD_CONFIG},
-    {"config", CONFIG(",'x':[1,]"), EARLY_BAD_CONFIG},
-    {"config", CONFIG(",'x':[{},[],-1.5e+3,'\\u00e9\\n',null]"), EARLY_READY},
-    {"config", CONFIG(",'ttl':'20s'"), EARLY_BAD_CONFIG},
-    {"config", CONFIG(",'ttl':'20'"), EARLY_READY},
-    {"config", "{" ON "}", EARLY_ASYNCHRONOUS},
-    {"config", "{'x':{'synchronous_mode':true}," ON "}", EARLY_ASYNCHRONOUS},
-    {"config", CONFIG(",'synchronous_mode':false"), EARLY_ASYNCHRONOUS},
-    {"config", CONFIG(",'synchronous_mod\\u0065':false"), EARLY_BAD_DELAY},
-    {"config", "{ 'synchronous_mode' : 'On' , " ON " }", EARLY_READY},
-    {"config", "{'synchronous_mode':'quorum'," ON "}", EARLY_QUORUM},
-    {"config", COMMIT("'synchronous_commit':'remote_apply'"), EARLY_READY},
-    {"config", COMMIT("'synchronous_commit':'local'"), EARLY_LOCAL_COMMIT},
-    {"config", COMMIT("'Synchronous_Commit':false"), EARLY_LOCAL_COMMIT},
-    {"config", LOCAL_IN("parameters_primary"), EARLY_LOCAL_COMMIT},
-    {"config", LOCAL_IN("recovery_conf"), EARLY_LOCAL_COMMIT},
-    {"config", CONFIG(",'pause':false,'standby_cluster':null,'primary_race_backoff':0"),
-     EARLY_READY},
-    {"config", CONFIG(",'pause':true"), EARLY_PAUSED},
-    {"config", CONFIG(",'standby_cluster':{'host':'x'}"), EARLY_STANDBY_CLUSTER},
-    {"config", CONFIG(",'standby_cluster':{'host':null,'primary_slot_name':'x'}"), EARLY_READY},
-    {"config", CONFIG(",'primary_race_backoff':10"), EARLY_RACE_BACKOFF},
-    {"failover", "{}", EARLY_READY},
-    {"failover", "{'leader':'a'}", EARLY_FAILOVER_KEY},
-    {"leader", "b", EARLY_NO_PRIMARY},
-    {"members/a", PRIMARY("http://a:8008/", "'role':'replica'"), EARLY_NO_PRIMARY},
-    {"members/a", PRIMARY("http://a:8008/", "'role':'standby_leader'"), EARLY_STANDBY_CLUSTER},
-    {"members/a", PRIMARY("http://a:8008/", "'role':'master','pause':true"), EARLY_PAUSED},
-    {"members/a", PRIMARY("http://elsewhere:8008/", "'role':'master'"), EARLY_ADDRESS},
-    {"members/a", PRIMARY("http://a:73544/", "'role':'master'"), EARLY_ADDRESS},
-    {"members/a", "{'conn_url':'postgres://x/p','role':'master','state':'running'}", EARLY_UNTIED},
-    {"members/a", VERSION(""), EARLY_OLD_PATRONI},
-    {"members/a", VERSION("3.3.9"), EARLY_OLD_PATRONI},
-    {"members/a", VERSION("4.0"), EARLY_OLD_PATRONI},
-    {"members/a", VERSION("4.0.5"), EARLY_OLD_PATRONI},
-    {"members/a", VERSION("4.0.10"), EARLY_READY},
-    {"members/a", VERSION("4.1.0"), EARLY_READY},
-    {"members/a", VERSION("10.0.0"), EARLY_READY},
-    {"sync", "{'leader':'a','sync_standby':null}", EARLY_NO_SYNC},
-    {"sync", "{'leader':'c','sync_standby':'b'}", EARLY_NO_SYNC},
-    {"sync", "{'leader':'a','sync_standby':'b,c','quorum':1}", EARLY_NO_SYNC},
-    {"sync", "{'leader':'a','sync_standby':'b'", EARLY_NO_SYNC},
-    {"sync", "{'leader':'a','sync_standby':'x,B','quorum':0}", EARLY_READY},
-    {"sync", "{'leader':'a','sync_standby':'a,bb'}", EARLY_NO_SUCCESSOR},
-    {"members/b", REPLICA("b", ",'tags':{'nofailover':false,'failover_priority':1}"), EARLY_READY},
-    {"members/b", REPLICA("b", ",'tags':{'nofailover':true}"), EARLY_NO_SUCCESSOR},
-    {"members/b", REPLICA("b", ",'tags':{'nofailover':'false'}"), EARLY_NO_SUCCESSOR},
-    {"members/b", REPLICA("b", ",'tags':{'failover_priority':0}"), EARLY_NO_SUCCESSOR},
-    {"members/b", "{'conn_url':'postgres://b:5432/p','role':'replica','state':'starting'}",
-     EARLY_NO_SUCCESSOR},
-};
 
 struct run {
     struct fixture fixture;
     struct buffer command;
     uint64_t index;
-    const char *prefix;
 };
 
 static bool run_apply(struct run *run)
@@ -124,7 +53,7 @@ static void run_put(struct run *run, const char *suffix, const char *value, char
 {
     char key[64], *json = json_of(value);
 
-    (void)snprintf(key, sizeof(key), "%s/%s", run->prefix, suffix);
+    (void)snprintf(key, sizeof(key), "service/pg/%s", suffix);
     command_encode_kv(&run->command, member != 0 ? COMMAND_KV_LOCK : COMMAND_KV_SET, text(key),
                       text(json), 0, 0, &(struct uuid){{(uint8_t)member}});
     assert_true(run_apply(run));
@@ -163,9 +92,9 @@ static void run_join(struct run *run, const char *name, const char *value)
 }
 
 /* Creates a cluster with the primary a, the synchronous standby b and the replica c. */
-static void run_begin_at(struct run *run, const char *prefix, enum feature_level level)
+static void run_begin(struct run *run, enum feature_level level)
 {
-    *run = (struct run){.prefix = prefix};
+    *run = (struct run){0};
     fixture_open_at(&run->fixture, level);
     fixture_begin(&run->fixture);
     command_encode_feature_level(&run->command, level);
@@ -180,24 +109,11 @@ static void run_begin_at(struct run *run, const char *prefix, enum feature_level
     run_put(run, "config", CONFIG(""), 0);
 }
 
-static void run_begin(struct run *run, const char *prefix)
-{
-    run_begin_at(run, prefix, FEATURE_LEVEL_MAX);
-}
-
 static void run_end(struct run *run)
 {
     fixture_abort(&run->fixture);
     fixture_close(&run->fixture);
     buffer_deinit(&run->command);
-}
-
-static struct early_plan run_inspect(struct run *run, struct slice leader_key)
-{
-    struct early_plan plan;
-
-    early_inspect(&run->fixture.txn, leader_key, &plan);
-    return plan;
 }
 
 static void run_record(struct run *run, enum early_phase phase, uint64_t target_id)
@@ -207,19 +123,33 @@ static void run_record(struct run *run, enum early_phase phase, uint64_t target_
     assert_true(run_apply(run));
 }
 
-/* Arms the rule, and returns the command that the leader would then propose. */
+/* Arms the rule, and returns the command that version 1.3 would then propose. */
 static struct early_end run_arm(struct run *run)
 {
-    const struct early_plan plan = run_inspect(run, LEADER_KEY);
+    const uint64_t target_id = UINT64_C(0xa1c5e3182b44307c);
+    struct kv_entry sync;
 
-    assert_int_equal(plan.reason, EARLY_READY);
-    run_record(run, EARLY_PHASE_ARMED, plan.target.id);
+    assert_true(kv_find(&run->fixture.txn, text("service/pg/sync"), &sync));
+    run_record(run, EARLY_PHASE_ARMED, target_id);
     return (struct early_end){.leader_key = LEADER_KEY,
                               .term = 1,
-                              .target_id = plan.target.id,
-                              .written_index = plan.written_index,
-                              .delay_ms = plan.delay_ms,
+                              .target_id = target_id,
+                              .written_index = sync.modify_index,
+                              .delay_ms = 5000,
                               .standby = SLICE_LITERAL("b")};
+}
+
+static void encode_end(struct buffer *out, const struct early_end *end)
+{
+    buffer_put_u8(out, FEATURE_LEVEL_MIN);
+    buffer_put_u8(out, COMMAND_EARLY_END);
+    buffer_put_u64(out, 0);
+    buffer_put_string(out, end->leader_key);
+    buffer_put_u64(out, end->term);
+    buffer_put_u64(out, end->target_id);
+    buffer_put_u64(out, end->written_index);
+    buffer_put_u32(out, end->delay_ms);
+    buffer_put_string(out, end->standby);
 }
 
 /* Applies the command, and checks that it has done both of its jobs or neither. */
@@ -228,7 +158,7 @@ static bool run_ends(struct run *run, const struct early_end *end)
     struct session session;
     struct kv_entry sync;
 
-    command_encode_early_end(&run->command, end);
+    encode_end(&run->command, end);
     const bool ended = run_apply(run);
 
     assert_int_equal(session_find(&run->fixture.txn, &(struct uuid){{'a'}}, &session), !ended);
@@ -237,70 +167,12 @@ static bool run_ends(struct run *run, const struct early_end *end)
     return ended;
 }
 
-/* The foreign node sorts before the members, and declares itself to be each of them. */
-static void a_foreign_declaration_does_not_change_the_plan(void **state)
-{
-    struct run run;
-
-    (void)state;
-    run_begin(&run, "service/pg");
-    const struct early_end end = run_arm(&run);
-
-    for (const char *member = "abc"; *member != '\0'; member++) {
-        struct catalog_registration foreign = {
-            .node = {.name = text("0"), .address = text("x")},
-            .has_service = true,
-            .service = {.id = slice_from(member, 1), .name = text("web")}};
-        struct buffer meta = {0};
-        struct primary_tie tie;
-
-        strings_pack_add(&meta, text(PRIMARY_META_KEY));
-        strings_pack_add(&meta, LEADER_KEY);
-        strings_pack_add(&meta, text(PRIMARY_META_MEMBER));
-        strings_pack_add(&meta, foreign.service.id);
-        foreign.service.meta = strings_from_packed(buffer_slice(&meta), 4);
-        command_encode_register(&run.command, &foreign);
-        buffer_deinit(&meta);
-        assert_true(run_apply(&run));
-        assert_true(primary_tie_find(&run.fixture.txn, text("0"), foreign.service.id, &tie));
-    }
-    const struct early_plan plan = run_inspect(&run, LEADER_KEY);
-
-    assert_int_equal(plan.target.id, end.target_id);
-    assert_int_equal(plan.standby_count, 1);
-    assert_true(run_ends(&run, &end));
-    run_end(&run);
-}
-
-static void the_command_tests_every_condition_again(void **state)
-{
-    (void)state;
-    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
-        struct run run;
-
-        run_begin(&run, "service/pg");
-        struct early_end end = run_arm(&run);
-
-        run_put(&run, cases[i].key, cases[i].value, 0);
-        const struct early_plan plan = run_inspect(&run, LEADER_KEY);
-
-        if (plan.reason == EARLY_READY) {
-            end = run_arm(&run);
-        }
-        if (plan.reason != cases[i].reason ||
-            run_ends(&run, &end) != (plan.reason == EARLY_READY)) {
-            fail_msg("%s = %s: reason %d", cases[i].key, cases[i].value, plan.reason);
-        }
-        run_end(&run);
-    }
-}
-
 static void an_outdated_decision_has_no_effect(void **state)
 {
     struct run run;
 
     (void)state;
-    run_begin(&run, "service/pg");
+    run_begin(&run, FEATURE_LEVEL_1_3);
     const struct early_end end = run_arm(&run);
     struct early_end others[] = {end, end, end, end, end};
 
@@ -329,82 +201,41 @@ static void an_outdated_decision_has_no_effect(void **state)
 
 static void a_write_after_the_decision_voids_it(void **state)
 {
-    static const char *const writes[][2] = {
-        {"config", CONFIG(",'ttl':40")},
-        {"sync", "{'leader':'a','sync_standby':'b,c'}"},
-        {"members/a", VERSION("4.0.7")},
-        {"status", "{'optime':1}"},
+    static const struct {
+        const char *key, *value;
+        bool ends;
+    } writes[] = {
+        {"config", CONFIG(",'ttl':40"), false},
+        {"sync", "{'leader':'a','sync_standby':'b,c'}", false},
+        {"leader", "b", false},
+        {"members/a", VERSION("4.0.7"), false},
+        {"status", "{'optime':1}", false},
+        {"failover", "{'leader':'a'}", false},
+        {"failover", "{}", true},
+        {"members/b", REPLICA("b", ",'tags':{'nofailover':'false'}"), false},
+        {"members/b", REPLICA("b", ",'tags':{'failover_priority':0}"), false},
+        {"members/b", REPLICA("b", ",'tags':{'failover_priority':1}"), true},
+        {"members/c", "{}", true},
     };
-    struct run run;
 
     (void)state;
-    run_begin(&run, "service/pg");
     for (size_t i = 0; i < ARRAY_COUNT(writes); i++) {
+        struct run run;
+
+        run_begin(&run, FEATURE_LEVEL_1_3);
         const struct early_end end = run_arm(&run);
 
-        run_put(&run, writes[i][0], writes[i][1], 0);
-        assert_false(run_ends(&run, &end));
-    }
-    run_end(&run);
-}
-
-#define ROW(name, state) "{'application_name': '" name "', 'sync_state': '" state "'}"
-#define ROWS(rows) "{'replication': [" rows "]}"
-
-static void the_fence_is_read_from_the_rest_api(void **state)
-{
-    static const struct {
-        const char *body, *standbys;
-        bool fenced;
-    } responses[] = {
-        {ROWS(ROW("c", "async") " , " ROW("B", "sync")), "b", true},
-        {ROWS(ROW("b", "sync") "," ROW("c", "sync")), "b,c", true},
-        {ROWS(ROW("b", "sync") "," ROW("c", "async")), "b,c", false},
-        {ROWS(ROW("b", "sync") "," ROW("c", "potential")), "b", false},
-        {ROWS(ROW("b", "quorum")), "b", false},
-        {ROWS(ROW("bb", "sync")), "b", false},
-        {ROWS(ROW("b", "sync")), "", false},
-        {ROWS(""), "b", false},
-        {"{'replication':[" ROW("b", "sync") "],'pause':true}", "b", false},
-        {"{'replication':[" ROW("b", "sync"), "b", false},
-        {"{'state':'stopped'}", "b", false},
-    };
-
-    (void)state;
-    for (size_t i = 0; i < ARRAY_COUNT(responses); i++) {
-        char *body = json_of(responses[i].body);
-
-        if (patroni_api_is_fenced(text(body), text(responses[i].standbys)) != responses[i].fenced) {
-            fail_msg("%s with the standbys %s", body, responses[i].standbys);
+        run_put(&run, writes[i].key, writes[i].value, 0);
+        if (run_ends(&run, &end) != writes[i].ends) {
+            fail_msg("%s = %s", writes[i].key, writes[i].value);
         }
-        free(body);
+        run_end(&run);
     }
-}
-
-static void an_older_level_still_arms_with_a_rejected_configuration(void **state)
-{
-    struct run run;
-
-    (void)state;
-    run_begin_at(&run, "service/pg", FEATURE_LEVEL_1_3);
-    run_put(&run, "config", CONFIG(",'ttl':'20s'"), 0);
-    assert_int_equal(run_inspect(&run, LEADER_KEY).reason, EARLY_READY);
-    run_end(&run);
-}
-
-static void a_citus_group_waits_for_the_ttl(void **state)
-{
-    struct run run;
-
-    (void)state;
-    run_begin(&run, "service/pg/1");
-    assert_int_equal(run_inspect(&run, text("service/pg/1/leader")).reason, EARLY_CITUS);
-    run_end(&run);
 }
 
 static uint32_t run_wait_ms(struct run *run, const char *node)
 {
-    return early_node_wait_ms(&run->fixture.txn, LEADER_KEY, text(node));
+    return lock_wait_ms(&run->fixture.txn, LEADER_KEY, text(node));
 }
 
 static void run_delete_leader(struct run *run)
@@ -426,21 +257,31 @@ static void run_renew_key(struct run *run, const char *member, const char *value
 
 static void only_a_replica_that_cannot_lead_waits_for_the_next_holder(void **state)
 {
+    static const char *const others[] = {
+        CONFIG(""),
+        STRICT("'synchronous_mode':'quorum'"),
+        STRICT("'pause':true"),
+        STRICT("'standby_cluster':{'host':'x'}"),
+        STRICT("'primary_race_backoff':10"),
+        STRICT("'postgresql':{'parameters':{'synchronous_commit':'local'}}"),
+    };
     struct run run;
 
     (void)state;
-    run_begin(&run, "service/pg");
+    run_begin(&run, FEATURE_LEVEL_1_3);
     run_put(&run, "config", "{'synchronous_mode':true,'synchronous_mode_strict':true}", 0);
     assert_int_equal(run_wait_ms(&run, "c"), 0);
     run_delete_leader(&run);
-    assert_int_equal(run_wait_ms(&run, "c"), EARLY_WAIT_MS_MAX);
+    assert_int_equal(run_wait_ms(&run, "c"), LOCK_WAIT_MS_MAX);
     assert_false(run_wait_ms(&run, "a") || run_wait_ms(&run, "b") || run_wait_ms(&run, "app"));
     run_put(&run, "failover", "{'member':'c'}", 0);
     assert_int_equal(run_wait_ms(&run, "c"), 0);
     run_put(&run, "failover", "{'leader':'a','member':'b'}", 0);
-    assert_int_equal(run_wait_ms(&run, "c"), EARLY_WAIT_MS_MAX);
-    run_put(&run, "config", CONFIG(""), 0);
-    assert_int_equal(run_wait_ms(&run, "c"), 0);
+    assert_int_equal(run_wait_ms(&run, "c"), LOCK_WAIT_MS_MAX);
+    for (size_t i = 0; i < ARRAY_COUNT(others); i++) {
+        run_put(&run, "config", others[i], 0);
+        assert_int_equal(run_wait_ms(&run, "c"), 0);
+    }
     run_end(&run);
 }
 
@@ -449,7 +290,7 @@ static void all_replicas_wait_while_a_restarted_holder_retakes_the_lock(void **s
     struct run run;
 
     (void)state;
-    run_begin(&run, "service/pg");
+    run_begin(&run, FEATURE_LEVEL_1_3);
     run_put(&run, "config", "{'synchronous_mode':true}", 0);
     run_session(&run, 'A', "a", "a");
     assert_int_equal(run_wait_ms(&run, "b"), 0);
@@ -461,46 +302,6 @@ static void all_replicas_wait_while_a_restarted_holder_retakes_the_lock(void **s
     /* Once its member key has the new session, a missing leader key is a release. */
     run_renew_key(&run, "a", VERSION("4.0.6"), 'A');
     assert_int_equal(run_wait_ms(&run, "b"), 0);
-    run_end(&run);
-}
-
-/* The servers may have restarted before they could record that the lock was taken again. */
-static void a_record_does_not_cover_a_lock_that_was_taken_again(void **state)
-{
-    struct run run;
-
-    (void)state;
-    run_begin(&run, "service/pg");
-    struct early_end end = run_arm(&run);
-
-    run_delete_leader(&run);
-    run_put(&run, "leader", "a", 'a');
-    end.written_index = run_inspect(&run, LEADER_KEY).written_index;
-    assert_false(run_ends(&run, &end));
-    run_end(&run);
-}
-
-static void a_restart_counts_only_if_every_standby_has_restarted(void **state)
-{
-    struct run run;
-
-    (void)state;
-    run_begin(&run, "service/pg");
-    run_put(&run, "sync", "{'leader':'a','sync_standby':'b,c'}", 0);
-    const uint64_t target_id = run_inspect(&run, LEADER_KEY).target.id, before = run.index;
-
-    run_session(&run, 'B', "b", "b");
-    run_renew_key(&run, "b", REPLICA("b", ""), 'B');
-    assert_int_equal(run_inspect(&run, LEADER_KEY).restart_index, 0);
-    run_session(&run, 'C', "c", "c");
-    run_renew_key(&run, "c", REPLICA("c", ""), 'C');
-    assert_int_equal(run_inspect(&run, LEADER_KEY).restart_index, before + 1);
-
-    /* The primary keeps its ID while no standby is running, so that the record stays valid. */
-    run_put(&run, "members/b", "{}", 'B');
-    run_put(&run, "members/c", "{}", 'C');
-    assert_int_equal(run_inspect(&run, LEADER_KEY).reason, EARLY_NO_SUCCESSOR);
-    assert_int_equal(run_inspect(&run, LEADER_KEY).target.id, target_id);
     run_end(&run);
 }
 
@@ -520,48 +321,17 @@ static void json_is_nested_to_a_limit(void **state)
     }
 }
 
-static void the_status_ignores_a_record_about_another_primary(void **state)
-{
-    static const struct {
-        enum early_phase phase;
-        enum early_reason same, other;
-    } phases[] = {
-        {EARLY_PHASE_ARMED, EARLY_READY, EARLY_PENDING},
-        {EARLY_PHASE_SILENT, EARLY_NO_RESPONSE, EARLY_PENDING},
-        {EARLY_PHASE_UNREACHED, EARLY_UNREACHED, EARLY_PENDING},
-        {EARLY_PHASE_UNFENCED, EARLY_UNFENCED, EARLY_PENDING},
-        {EARLY_PHASE_ASKING, EARLY_NO_RESPONSE, EARLY_NO_RESPONSE},
-        {EARLY_PHASE_NONE, EARLY_PENDING, EARLY_PENDING},
-    };
-    struct run run;
-
-    (void)state;
-    run_begin(&run, "service/pg");
-    const uint64_t id = run_inspect(&run, LEADER_KEY).target.id;
-
-    for (size_t i = 0; i < ARRAY_COUNT(phases); i++) {
-        run_record(&run, phases[i].phase, id);
-        assert_int_equal(early_status(&run.fixture.txn, LEADER_KEY).reason, phases[i].same);
-        run_record(&run, phases[i].phase, id + 1);
-        assert_int_equal(early_status(&run.fixture.txn, LEADER_KEY).reason, phases[i].other);
-    }
-    run_record(&run, EARLY_PHASE_ARMED, id);
-    run_put(&run, "config", CONFIG(",'pause':true"), 0);
-    assert_int_equal(early_status(&run.fixture.txn, LEADER_KEY).reason, EARLY_PAUSED);
-    run_end(&run);
-}
-
-/* Behind a load balancer, a server's probes say nothing about what the standby can reach. */
-static void a_server_probes_for_a_standby_only_on_the_same_host(void **state)
+/* Behind a load balancer, a server says nothing about the host of a member. */
+static void a_server_stands_for_a_standby_only_on_the_same_host(void **state)
 {
     static const struct {
         const char *address, *member;
-        enum early_reason reason;
+        bool ends;
     } standbys[] = {
-        {"b", REPLICA("b", ""), EARLY_READY},
-        {"b.example", REPLICA("b.example", ""), EARLY_READY},
-        {"10.0.0.1", REPLICA("10.0.0.1", ""), EARLY_READY},
-        {"10.0.0.2", REPLICA("10.0.0.2", ""), EARLY_NO_AGENT},
+        {"b", REPLICA("b", ""), true},
+        {"b.example", REPLICA("b.example", ""), true},
+        {"10.0.0.1", REPLICA("10.0.0.1", ""), true},
+        {"10.0.0.2", REPLICA("10.0.0.2", ""), false},
     };
 
     (void)state;
@@ -572,7 +342,7 @@ static void a_server_probes_for_a_standby_only_on_the_same_host(void **state)
             .service = {.id = text(CATALOG_CONSUL_SERVICE_ID), .name = text("consul")}};
         struct run run;
 
-        run_begin(&run, "service/pg");
+        run_begin(&run, FEATURE_LEVEL_1_3);
         command_encode_register(&run.command, &registration);
         assert_true(run_apply(&run));
         registration.service = (struct catalog_service){.id = text("pg/b"),
@@ -582,7 +352,9 @@ static void a_server_probes_for_a_standby_only_on_the_same_host(void **state)
         command_encode_register(&run.command, &registration);
         assert_true(run_apply(&run));
         run_put(&run, "members/b", standbys[i].member, 'b');
-        assert_int_equal(run_inspect(&run, LEADER_KEY).reason, standbys[i].reason);
+        const struct early_end end = run_arm(&run);
+
+        assert_int_equal(run_ends(&run, &end), standbys[i].ends);
         run_end(&run);
     }
 }
@@ -590,20 +362,12 @@ static void a_server_probes_for_a_standby_only_on_the_same_host(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_foreign_declaration_does_not_change_the_plan),
-        cmocka_unit_test(the_command_tests_every_condition_again),
         cmocka_unit_test(an_outdated_decision_has_no_effect),
         cmocka_unit_test(a_write_after_the_decision_voids_it),
-        cmocka_unit_test(the_fence_is_read_from_the_rest_api),
-        cmocka_unit_test(an_older_level_still_arms_with_a_rejected_configuration),
-        cmocka_unit_test(a_citus_group_waits_for_the_ttl),
         cmocka_unit_test(only_a_replica_that_cannot_lead_waits_for_the_next_holder),
         cmocka_unit_test(all_replicas_wait_while_a_restarted_holder_retakes_the_lock),
-        cmocka_unit_test(a_record_does_not_cover_a_lock_that_was_taken_again),
-        cmocka_unit_test(a_restart_counts_only_if_every_standby_has_restarted),
         cmocka_unit_test(json_is_nested_to_a_limit),
-        cmocka_unit_test(the_status_ignores_a_record_about_another_primary),
-        cmocka_unit_test(a_server_probes_for_a_standby_only_on_the_same_host),
+        cmocka_unit_test(a_server_stands_for_a_standby_only_on_the_same_host),
     };
 
     return RUN_TESTS(argc, argv, tests, NULL, NULL);

@@ -1,5 +1,5 @@
-#ifndef SERVER_CONSENSUS_EARLY_CONSENSUS_HOLD_H
-#define SERVER_CONSENSUS_EARLY_CONSENSUS_HOLD_H
+#ifndef SERVER_CONSENSUS_PRIMARY_CONSENSUS_HOLD_H
+#define SERVER_CONSENSUS_PRIMARY_CONSENSUS_HOLD_H
 
 /* Delays the reads of Patroni's replicas while their cluster's leader lock changes hands.
  * consensus.h has the functions for the reads. */

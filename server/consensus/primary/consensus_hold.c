@@ -1,5 +1,4 @@
-/* Delays reads just after a leader key has vanished, and just before it does after a power cut.
- * early_node_wait_ms decides whose reads wait in the first case.
+/* Delays reads just after a leader key has vanished. lock_wait_ms decides whose reads wait.
  *
  * A replica that finds no leader sleeps for loop_wait, although the next primary may need it for
  * every commit. Reads of the leader key by Proconsul agents with tied members therefore wait:
@@ -7,28 +6,21 @@
  *   outside the sync key, except a requested candidate.
  * - For at most 1 s while a holder whose Patroni has restarted deletes the key and takes it
  *   again. That concerns all other members.
- * - For at most 1 s while the lock is about to end after a power cut. That concerns all but the
- *   holder, because a replica would spend 3 s on connecting to it.
  *
- * This ends no lock, so the first two cases apply to every cluster with synchronous_mode, also
- * without early failover. Each delay ends 0.3 s before Patroni's timeout, a third of
- * retry_timeout. */
+ * This ends no lock, and applies to every cluster with synchronous_mode. Each delay ends 0.3 s
+ * before Patroni's timeout, a third of retry_timeout. A fence's reads never wait. */
 
-#include "server/consensus/early/consensus_hold.h"
+#include "server/consensus/primary/consensus_hold.h"
 
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
 #include "server/base/duration.h"
-#include "server/consensus/consensus_agents.h"
 #include "server/consensus/consensus_internal.h"
-#include "server/consensus/early/consensus_probe.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/patroni/patroni_timing.h"
+#include "server/state/primary/lock_wait.h"
 
-enum {
-    HOLD_BEFORE_END_MS = 1000, /* The leader needs this long to notice a standby, and to act. */
-    HOLD_SPARE_MS = 300,       /* A delayed read leaves this much of Patroni's timeout. */
-};
+enum { HOLD_SPARE_MS = 300 }; /* A delayed read leaves this much of Patroni's timeout. */
 
 static void hold_on_change(struct watch_observer *observer, enum store_topic topic,
                            struct slice key)
@@ -65,52 +57,31 @@ static bool read_prefix(struct slice key, bool listing, struct slice *prefix)
     return slice_take_suffix(prefix, listing ? SLICE_LITERAL("/") : PATRONI_LEADER);
 }
 
-/* Returns how long ago the cluster's leader key has changed, or EARLY_NEVER. */
-static uint32_t changed_ago_ms(const struct consensus *consensus, struct slice prefix)
+static uint64_t ago_ms(const struct consensus *consensus, uint64_t at_ms)
+{
+    return at_ms == 0 ? UINT64_MAX : duration_since_ms(at_ms, consensus_now_ms(consensus));
+}
+
+/* Returns how long ago the cluster's leader key has changed, or UINT64_MAX. */
+static uint64_t changed_ago_ms(const struct consensus *consensus, struct slice prefix)
 {
     const uint64_t cluster = hash_slice(HASH_INITIAL, prefix);
 
     for (size_t i = 0; i < CONSENSUS_HOLD_CLUSTERS_MAX; i++) {
         if (consensus->hold.changes[i].cluster == cluster) {
-            return early_ago_ms(consensus->hold.changes[i].at_ms, consensus_now_ms(consensus));
+            return ago_ms(consensus, consensus->hold.changes[i].at_ms);
         }
     }
-    return EARLY_NEVER;
-}
-
-/* Returns true if the standby is back after a power cut, and the primary is not. A replica that saw
- * the lock once more would spend seconds on connecting to its holder. A read from the holder's
- * `node` can precede its agent's first heartbeat, and shows that the primary is back. */
-static bool lock_is_about_to_end(const struct consensus *consensus, struct store_txn *txn,
-                                 struct slice leader_key, struct slice node)
-{
-    struct early_plan plan;
-
-    if (!consensus->probes.awaits_primary) {
-        return false;
-    }
-    const struct early_record record = early_record_get(txn, leader_key);
-
-    early_inspect(txn, leader_key, &plan);
-    const struct slice holder = slice_from_text(plan.holder_node);
-
-    return plan.reason == EARLY_READY && plan.restart_index > consensus->rebuild.last_index &&
-           !slice_equal_nocase(node, holder) &&
-           consensus_probe_awaits_primary(consensus, txn, &plan, &record) &&
-           consensus_agent_is_silent(consensus, holder);
+    return UINT64_MAX;
 }
 
 bool consensus_read_is_of_cluster(const struct consensus *consensus, struct slice key, bool listing)
 {
-    const uint64_t now_ms = consensus_now_ms(consensus);
     struct slice prefix;
 
-    if (!read_prefix(key, listing, &prefix)) {
-        return false;
-    }
-    return consensus->probes.awaits_primary ||
-           (early_ago_ms(consensus->hold.changed_ms, now_ms) < EARLY_WAIT_MS_MAX &&
-            changed_ago_ms(consensus, prefix) < EARLY_WAIT_MS_MAX);
+    return read_prefix(key, listing, &prefix) &&
+           ago_ms(consensus, consensus->hold.changed_ms) < LOCK_WAIT_MS_MAX &&
+           changed_ago_ms(consensus, prefix) < LOCK_WAIT_MS_MAX;
 }
 
 uint64_t consensus_read_hold_ms(struct consensus *consensus, struct slice node, struct slice key,
@@ -126,12 +97,9 @@ uint64_t consensus_read_hold_ms(struct consensus *consensus, struct slice node, 
     const struct slice leader_key = patroni_key(&text, prefix, PATRONI_LEADER, SLICE_EMPTY);
 
     store_read_begin(consensus->store, &txn);
-    uint64_t hold_ms = early_node_wait_ms(&txn, leader_key, node);
+    uint64_t hold_ms = lock_wait_ms(&txn, leader_key, node);
 
     hold_ms -= min_u64(hold_ms, changed_ago_ms(consensus, prefix));
-    if (lock_is_about_to_end(consensus, &txn, leader_key, node)) {
-        hold_ms = HOLD_BEFORE_END_MS;
-    }
     const uint64_t request_ms = patroni_timing_find(&txn, leader_key).request_ms;
 
     hold_ms = min_u64(hold_ms, duration_since_ms(HOLD_SPARE_MS, request_ms));

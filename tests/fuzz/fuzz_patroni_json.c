@@ -1,10 +1,8 @@
-/* Fuzzes the parsers of early failover: the strict JSON reader, which must agree with Jansson, and
- * the encodings that the probers exchange. */
+/* Fuzzes the strict JSON reader, which must agree with Jansson, and two of its users. */
 
 #include <assert.h>
 #include <jansson.h>
 
-#include "server/state/early/early.h"
 #include "server/state/patroni/patroni.h"
 #include "server/state/patroni/patroni_api.h"
 #include "server/state/patroni/patroni_json.h"
@@ -29,6 +27,7 @@ static void fuzz_json(struct slice input)
     }
     (void)patroni_json_is(patroni_json_get_nocase(value, "a"), "on off");
     (void)patroni_json_number(value);
+    (void)patroni_json_thousandths(value);
     (void)patroni_url_endpoint(patroni_json_text(value), &host, &port);
     json_decref(parsed);
 }
@@ -36,20 +35,9 @@ static void fuzz_json(struct slice input)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     const struct slice input = size > 0 ? slice_from((const char *)data, size) : SLICE_EMPTY;
-    struct early_report report;
-    struct early_target target;
-    struct early_record record;
 
     fuzz_json(input);
     (void)patroni_api_is_promoted(input);
     (void)patroni_api_is_replica(input);
-    (void)patroni_api_is_fenced(input, patroni_json_text(patroni_json_get(input, "a")));
-    (void)early_record_decode(input, &record);
-    for (struct reader it = reader_from(input); early_report_next(&it, &report);) {
-        assert(it.at <= it.end);
-    }
-    for (struct reader it = reader_from(input); early_target_next(&it, &target);) {
-        assert(strlen(target.host) < sizeof(target.host) && target.ports[0] != 0);
-    }
     return 0;
 }

@@ -7,8 +7,9 @@
 enum {
     LATE_MS = 900,     /* A lease that is this much shorter than a new one lacks a promise. */
     SILENT_MS = 3000,  /* After this time without a promise, the record says so. */
-    PAUSE_MS = 1500,   /* A longer time between two steps is a pause of the process. */
+    PAUSE_MS = 750,    /* A longer time between two steps is a pause of the process. */
     GRACE_MS = 500,    /* for one exchange after a pause */
+    GRACES_MAX = 5,    /* after the end of one lease */
     RENEWAL_MS = 2500, /* for one write, once a read has shown that it is worth trying */
     INSPECT_MS = 300,  /* A stop waits this long for the news that PostgreSQL has shut down. */
     RECENT_MS = 2500,  /* An older inspection, connection or request is no evidence. */
@@ -176,6 +177,15 @@ static uint64_t lease_end_ms(const struct fence *fence)
     return max_u64(fence->lease_ms, fence->grace_ms + (renewable ? RENEWAL_MS : GRACE_MS));
 }
 
+/* Without a bound, a process that is always late would never stop anything. */
+static void grace_begin(struct fence *fence, uint64_t now_ms)
+{
+    fence->graces = fence->tenure != 0 && fence->lease_ms < fence->grace_ms ? fence->graces + 1 : 0;
+    if (fence->graces < GRACES_MAX) {
+        fence->grace_ms = now_ms;
+    }
+}
+
 static void lease_on_response(struct fence *fence, const struct fence_message *message,
                               uint64_t now_ms)
 {
@@ -235,14 +245,18 @@ static void respond_again(const struct fence *fence, enum fence_kind kind,
     }
 }
 
+static bool ask_follows(const struct fence_message *ask, const struct fence_message *last)
+{
+    return ask->from != last->from || ask->tenure != last->tenure || ask->stamp_ms > last->stamp_ms;
+}
+
 /* A promise delays a failover, so a repeated or outdated request gets none. */
 static bool ask_is_outdated(const struct fence *fence, const struct fence_message *ask,
                             uint64_t now_ms)
 {
     const struct fence_record *record = &fence->view.record;
 
-    if (ask->from == fence->asked.from && ask->tenure == fence->asked.tenure &&
-        ask->stamp_ms <= fence->asked.stamp_ms) {
+    if (!ask_follows(ask, &fence->asked) || !ask_follows(ask, &fence->promised)) {
         return true;
     }
     return view_is_current(fence, now_ms) && record->owner == ask->from &&
@@ -290,7 +304,7 @@ static void tenure_end(struct fence *fence, enum patroni_fence_end reason, uint6
     fence->last = (struct fence_end){.tenure = fence->tenure, .at_ms = at_ms, .reason = reason};
     fence->unreported = true;
     fence->tenure = fence->suspected_ms = 0;
-    fence->promoting = fence->stopping = fence->stopped = fence->hook_held = false;
+    fence->promoting = fence->stopping = fence->stopped = false;
     fence->ending = PATRONI_FENCE_END_UNKNOWN;
     fence->ending_ms = now_ms;
 }
@@ -300,7 +314,7 @@ static void tenure_end(struct fence *fence, enum patroni_fence_end reason, uint6
 static bool is_adoptable(const struct fence *fence, uint64_t now_ms)
 {
     return recent_postgres(fence, now_ms) == FENCE_POSTGRES_PRIMARY && holds_lock(fence) &&
-           !fence->view.off && (view_is_current(fence, now_ms) || fence->hook_held);
+           !fence->view.off && view_is_current(fence, now_ms);
 }
 
 static void record_compose(struct fence *fence, uint64_t now_ms, struct fence_record *record)
@@ -560,14 +574,14 @@ uint32_t fence_known_delay_ms(const struct fence *fence)
 
 /* --- rule 5: the early end --- */
 
-/* If the owner's host has answered during the silence, only its fence has failed. */
+/* If the owner's host has responded during the silence, only its fence has failed. */
 static bool owner_may_be_gone(const struct fence *fence)
 {
     const struct fence_view *view = &fence->view;
 
     return !view->off && view->record.early && view->record.owner == view->holder &&
            fence_set_has(&view->record.listed, fence->self) && fence->exit_ms == 0 &&
-           fence->answered_ms < heard_ms(fence);
+           fence->reached_ms < heard_ms(fence);
 }
 
 static bool lock_may_end(const struct fence *fence, uint64_t now_ms, struct fence_actions *out)
@@ -641,7 +655,6 @@ void fence_on_view(struct fence *fence, const struct fence_view *view, uint64_t 
     fence->request = FENCE_IDLE;
     fence->outdated = false;
     fence->denied &= fence->tenure != 0;
-    fence->hook_held &= fence->hook_ms != 0 || holds_lock(fence);
     if (changed) {
         fence->changed_ms = now_ms;
         fence->write_ms = min_u64(fence->write_ms, now_ms + BETWEEN_WRITES_MS);
@@ -726,9 +739,9 @@ void fence_on_stopped(struct fence *fence)
     fence->stopped = fence->stopping;
 }
 
-void fence_on_knock(struct fence *fence, bool answered)
+void fence_on_knock(struct fence *fence, bool reached)
 {
-    *(answered ? &fence->answered_ms : &fence->failed_ms) = fence->knock_ms;
+    *(reached ? &fence->reached_ms : &fence->failed_ms) = fence->knock_ms;
     fence->knock_ms = 0;
 }
 
@@ -742,7 +755,7 @@ void fence_on_hook(struct fence *fence, bool running, uint64_t now_ms)
 {
     /* A hook that has ended by itself may have succeeded. */
     fence->promoting |= !running && fence->hook_ms != 0 && fence->tenure != 0;
-    fence->hook_held &= !running;
+    fence->hook_held = false;
     fence->hook_ms = running ? now_ms : 0;
     fence->told_ms = 0;
 }
@@ -772,7 +785,7 @@ void fence_resume(struct fence *fence, uint64_t now_ms)
     fence_on_hook(fence, false, now_ms);
     /* Patroni may have promoted this member again since, so the reason must be found anew. */
     fence->ending = PATRONI_FENCE_END_UNKNOWN;
-    fence->stopping = fence->stopped = fence->hook_held = false;
+    fence->stopping = fence->stopped = false;
     fence->postgres = FENCE_POSTGRES_UNKNOWN;
     fence->stepped_ms = fence->tick_ms = fence->grace_ms = now_ms;
 }
@@ -814,7 +827,7 @@ void fence_step(struct fence *fence, uint64_t now_ms, struct fence_actions *out)
 {
     *out = (struct fence_actions){.wake_ms = now_ms + FENCE_TICK_MS};
     if (now_ms > fence->stepped_ms + PAUSE_MS) {
-        fence->grace_ms = now_ms;
+        grace_begin(fence, now_ms);
     }
     fence->stepped_ms = now_ms;
 

@@ -165,6 +165,7 @@ struct fence {
     /* As the owner. */
     uint64_t tenure; /* 0 for any other member */
     uint64_t lease_ms, grace_ms;
+    uint32_t graces;
     bool recorded;  /* It has read a record of this tenure. */
     bool promoting; /* from the hook until PostgreSQL is a primary */
     /* The union and the minimum over every version of the record that is or may become current. */
@@ -185,8 +186,8 @@ struct fence {
     struct fence_message asked; /* the latest request */
     struct fence_message promised, confirmed;
     uint64_t promised_ms, changed_ms;
-    uint64_t answered_ms, failed_ms, knock_ms; /* starts of the connections to the owner's host */
-    uint64_t hook_ms;                          /* when the running hook was found, or 0 */
+    uint64_t reached_ms, failed_ms, knock_ms; /* starts of the connections to the owner's host */
+    uint64_t hook_ms;                         /* when the running hook was found, or 0 */
     uint64_t told_ms;
     bool hook_held; /* This member has held the lock during the hook. */
 };
@@ -209,9 +210,9 @@ struct fence_message fence_on_message(struct fence *fence, const struct fence_me
                                       uint64_t now_ms);
 void fence_on_postgres(struct fence *fence, enum fence_postgres state);
 void fence_on_stopped(struct fence *fence);
-/* `answered` means that the host has accepted or refused the connection. Report the same if this
+/* `reached` means that the host has accepted or refused the connection. Report the same if this
  * host could not try, as for lack of an address or of descriptors. */
-void fence_on_knock(struct fence *fence, bool answered);
+void fence_on_knock(struct fence *fence, bool reached);
 /* Patroni is `alive` unless it refused the connection, was silent or responded with status 503. */
 void fence_on_liveness(struct fence *fence, bool alive);
 /* A hook has been found, or has ended without a verdict. */

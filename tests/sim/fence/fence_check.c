@@ -7,7 +7,8 @@
 
 enum {
     /* A fence that was not working has this long to stop its primary. */
-    GRACE_MS = 1500,
+    GRACE_MS = 1200,
+    RENEWAL_MS = 3200, /* the same if it has then read that it still holds the lock */
     /* After this time, a fence must have noticed that the servers or the members respond again. */
     SERVERS_MS = FENCE_WATCH_MS + FENCE_STORE_MS + SECOND,
     MEMBERS_MS = 2 * SECOND,
@@ -18,11 +19,6 @@ enum {
 };
 
 static const struct store *const store = &world.store;
-
-static bool within(uint64_t time_ms, uint64_t duration_ms)
-{
-    return time_ms + duration_ms >= world.now_ms;
-}
 
 int sole_primary(void)
 {
@@ -70,13 +66,17 @@ void check_view(int member, const struct fence_view *view)
     struct member *host = &world.members[member];
 
     host->history.sees_off = view->off;
+    host->history.sees_record = view->record.owner == host->process.fence.self;
+    if (view->holder == name_of(member)) {
+        host->history.sure_ms = world.now_ms;
+    }
     if (view->off) {
         disown(member);
-        host->history.turned_off = true;
+        host->history.was_off = true;
     } else if (view->record.owner == name_of(member) && view->holder == name_of(member) &&
                view->record.stamp_ms == host->history.claimed_ms && fence_works(member)) {
         host->history.owns = true;
-        host->history.turned_off = false;
+        host->history.was_off = false;
         host->history.listed = view->record.listed;
         host->history.members = view->members;
         if (view->record_index == store->versions.record && store->holder == member) {
@@ -117,6 +117,9 @@ static void observe(int member)
     if (!fence_works(member)) {
         history->broken_ms = history->no_members_ms = now_ms;
     }
+    if (suffers(member, DISK_STALLED)) {
+        history->stalled_ms = now_ms;
+    }
     if (suffers(member, HOST_PAUSED)) {
         history->paused_ms = now_ms;
     }
@@ -130,7 +133,9 @@ static void observe(int member)
     if (world.members[member].control == FENCE_POSTGRES_DOWN && store->holder != member) {
         history->bypassed = LIMIT_LATE_START;
     }
-    if (!connected(member, SERVERS) || weather_is(REQUESTS_LATE)) {
+    if (!connected(member, SERVERS) || weather_is(REQUESTS_LATE) ||
+        world.members[member].process.wrong_address ||
+        (weather_is(SERVERS_SLOW) && world.shortest_ms == PATRONI_FENCE_DELAY_MS_MIN)) {
         history->no_servers_ms = now_ms;
     } else if (suffers(member, WRITES_FAIL)) {
         history->no_servers_ms = history->unwritable_ms = now_ms;
@@ -151,21 +156,35 @@ static void observe(int member)
 
 /* --- at most one primary --- */
 
+static bool was_broken(const struct history *history)
+{
+    return within(history->broken_ms,
+                  history->sure_ms > history->broken_ms ? RENEWAL_MS : GRACE_MS);
+}
+
+bool must_be_fenced(int member)
+{
+    const struct history *history = &world.members[member].history;
+
+    return history->owns && history->bypassed == LIMIT_NONE && !was_broken(history) &&
+           !within(history->denied_ms, long_delay_ms());
+}
+
 static enum limit excuse_overlap(int elder, int younger)
 {
     const struct history *old = &world.members[elder].history;
 
-    if (within(old->paused_ms, GRACE_MS)) {
+    if (was_broken(old) && old->paused_ms == old->broken_ms) {
         return LIMIT_PAUSED_MACHINE;
     }
-    if (within(old->broken_ms, GRACE_MS)) {
+    if (was_broken(old)) {
         return LIMIT_FENCE_DOWN;
     }
     if (within(old->denied_ms, long_delay_ms())) {
         return LIMIT_DENIED;
     }
     if (!old->owns) {
-        return old->turned_off ? LIMIT_TURNED_OFF : LIMIT_NO_RECORD;
+        return old->was_off ? LIMIT_OFF : LIMIT_NO_RECORD;
     }
     /* Patroni decides then, unless the fence has never heard of that member. */
     if (!fence_set_has(&old->listed, name_of(younger)) &&
@@ -207,6 +226,7 @@ void check_step(void)
     for (int i = 0; i < world.count; i++) {
         check_overlap(i);
     }
+    check_lease();
 }
 
 /* --- no needless stop or failover --- */
@@ -220,9 +240,9 @@ static void check_end_of_lease(int member)
     } else if (within(history->served_ms + world.shortest_ms - LEASE_SLACK_MS, 0)) {
         fail("needless stop: db%d could extend its lease %" PRIu64 " ms ago", member + 1,
              world.now_ms - history->served_ms);
-    } else if (within(history->unwritable_ms, 0)) {
+    } else if (within(history->unwritable_ms, SECOND)) {
         count_limit(LIMIT_STOP_WITHOUT_WRITES, member);
-    } else if (within(history->unfenced_ms, 0)) {
+    } else if (within(history->unfenced_ms, SECOND)) {
         count_limit(LIMIT_STOP_WITHOUT_FENCE, member);
     }
 }
@@ -245,17 +265,6 @@ void check_stop(int member, enum patroni_fence_end reason)
     }
 }
 
-void check_report(int member, enum patroni_fence_end reason)
-{
-    const struct member *host = &world.members[member];
-
-    if (patroni_fence_end_is_confirmed(reason) && host->postgres == POSTGRES_PRIMARY &&
-        !within(host->history.primary_ms, GRACE_MS) && !suffers(member, DISK_STALLED) &&
-        host->history.bypassed != LIMIT_LATE_START) {
-        fail("db%d reports its stop, but is a primary", member + 1);
-    }
-}
-
 void check_end_of_lock(int member)
 {
     const int holder = store->holder;
@@ -264,14 +273,11 @@ void check_end_of_lock(int member)
         fail("db%d ends a lock that is free", member + 1);
         return;
     }
-    const struct history *history = &world.members[holder].history;
     if (store->paused || store->no_failsafe || !store->record.early) {
         fail("db%d ends the lock early, although the settings forbid that", member + 1);
     } else if (!within(world.members[member].history.unreachable_ms, LATE_MS)) {
         fail("db%d ends the lock early, although the primary's host responds", member + 1);
-    } else if (world.members[holder].postgres == POSTGRES_PRIMARY && history->owns &&
-               history->bypassed == LIMIT_NONE && !within(history->broken_ms, GRACE_MS) &&
-               !within(history->denied_ms, store->record.delay_ms)) {
+    } else if (world.members[holder].postgres == POSTGRES_PRIMARY && must_be_fenced(holder)) {
         fail("db%d ends the lock before the primary has stopped", member + 1);
     }
 }

@@ -17,6 +17,7 @@ static const char *const trouble_names[TROUBLE_COUNT] = {
     [WRONG_NAME] = "the fence has the wrong name",
     [WRONG_DIRECTORY] = "the fence has the wrong data directory",
     [WRONG_KEY] = "the fence has the wrong key",
+    [WRONG_ADDRESS] = "the fence has the wrong address of its agent",
     [TOKEN_DENIED] = "the fence's token is denied",
     [WRITES_FAIL] = "the fence's writes fail",
 };
@@ -26,6 +27,7 @@ static const char *const weather_names[WEATHER_COUNT] = {
     [PACKETS_LOST] = "datagrams are lost",
     [PACKETS_LATE] = "datagrams are late and repeated",
     [REQUESTS_LATE] = "requests and results are late or lost",
+    [SERVERS_SLOW] = "the servers are slow",
     [PAUSED] = "the cluster is paused",
     [NO_FAILSAFE] = "failsafe_mode is off",
 };
@@ -44,7 +46,7 @@ void afflict(int member, enum trouble trouble, uint64_t duration_ms)
         host->wrong_name = chance(50) ? name_of((member + 1) % world.count) : name_of(member + 10);
     }
     trace(1, member, "-- %s for %.1f s", trouble_names[trouble], seconds(duration_ms));
-    host->until_ms[trouble] = world.now_ms + STEP_MS + duration_ms;
+    host->until_ms[trouble] = world.now_ms + 6 * STEP_MS + duration_ms;
 }
 
 void weather_begin(enum weather weather, uint64_t duration_ms)
@@ -100,6 +102,9 @@ void settings_draw(void)
 /* The holder of the lock is the victim of half of the faults. */
 static int victim(void)
 {
+    if (world.tempted != NOBODY) {
+        return world.tempted;
+    }
     return world.store.holder != NOBODY && chance(50) ? world.store.holder : any_member();
 }
 
@@ -210,9 +215,10 @@ static void remove_fence(void)
 }
 
 static void (*const faults[])(void) = {
-    cut_a_host,  cut_a_host,      cut_from_servers, cut_from_servers, cut_two_members,
-    cut_one_way, crash_fence,     crash_postgres,   restart_primary,  switch_over,
-    end_session, change_settings, restore,          remove_fence,
+    cut_a_host,      cut_a_host,      cut_from_servers, cut_from_servers,
+    cut_two_members, cut_one_way,     crash_fence,      crash_postgres,
+    restart_primary, switch_over,     end_session,      end_session,
+    change_settings, change_settings, restore,          remove_fence,
 };
 
 static void inject(uint64_t kind)
@@ -246,26 +252,60 @@ static void endanger_primary(void)
     }
 }
 
+void tempt(int member)
+{
+    if (world.temptations > 0 && chance(30)) {
+        world.temptations--;
+        world.tempted = member;
+    }
+}
+
+static void inject_any(void)
+{
+    inject(world.kinds[between(0, world.kind_count - 1)]);
+}
+
+void faults_step(void)
+{
+    if (world.tempted == NOBODY || chance(50)) {
+        return;
+    }
+    if (chance(20)) {
+        endanger_primary();
+    } else {
+        inject_any();
+    }
+    world.tempted = NOBODY;
+}
+
 void faults_inject(void)
 {
-    uint64_t kinds[5];
-    const uint64_t kind_count = between(1, ARRAY_COUNT(kinds));
-    const uint64_t gap_ms = 500u << between(1, 6);
-    const uint64_t count = between(1, 10);
-    const uint64_t danger = chance(70) ? between(0, count - 1) : count;
+    const uint64_t gap_ms = 500u << between(1, 5);
+    const uint64_t count = between(1, 16);
+    const uint64_t danger = chance(60) ? between(0, count - 1) : count;
 
-    for (size_t i = 0; i < kind_count; i++) {
-        kinds[i] = between(0, TROUBLE_COUNT + WEATHER_COUNT + ARRAY_COUNT(faults) - 1);
+    world.kind_count = between(2, ARRAY_COUNT(world.kinds));
+    world.temptations = between(0, 8);
+    for (size_t i = 0; i < world.kind_count; i++) {
+        world.kinds[i] = between(0, TROUBLE_COUNT + WEATHER_COUNT + ARRAY_COUNT(faults) - 1);
+    }
+    /* This weather lasts for the whole round. */
+    for (int weather = PACKETS_LOST; weather <= REQUESTS_LATE; weather++) {
+        if (chance(15)) {
+            weather_begin((enum weather)weather, 10 * world.ttl_ms);
+        }
     }
     for (uint64_t i = 0; i < count && !world.failed; i++) {
-        inject(kinds[between(0, kind_count - 1)]);
+        inject_any();
         run_for(between(0, gap_ms));
         if (i == danger) {
             endanger_primary();
             run_for(between(0, gap_ms));
         }
     }
-    run_for(between(0, 3 * world.ttl_ms));
+    run_for(between(0, 2 * world.ttl_ms));
+    world.temptations = 0;
+    world.tempted = NOBODY;
 }
 
 void faults_end(void)

@@ -4,20 +4,24 @@
 #include "kv/util/macros.h"
 #include "tests/sim/fence/fence_sim.h"
 
-enum { PATIENCE_MS = FENCE_TICK_MS + 200 };
+enum { READ_MS = 250, PATIENCE_MS = FENCE_TICK_MS + 200 };
 
 void hook_start(int member)
 {
     struct member *host = &world.members[member];
 
     trace(1, member, "hook starts");
+    tempt(member);
     host->history.hook_began_ms = world.now_ms;
+    host->history.promoted_ms = 0;
     host->hook = (struct hook){
         .id = ++world.ids,
         .began_ms = clock_of(member),
         .found_ms = world.now_ms + between(0, 100),
-        .read_ms = world.now_ms + (host->process.running ? PATIENCE_MS : STEP_MS),
+        .read_ms = world.now_ms + STEP_MS,
+        .patience_ms = host->process.running ? world.now_ms + PATIENCE_MS : 0,
         .self = configured_name(member),
+        .wrong_address = suffers(member, WRONG_ADDRESS),
     };
 }
 
@@ -29,9 +33,10 @@ void hook_end(int member, enum fence_verdict verdict)
         host->history.rival_ms < host->history.hook_began_ms) {
         fail("db%d's hook fails, although no other member has held the lock", member + 1);
     }
+    tempt(member);
     host->hook.id = 0;
     if (host->history.sees_off || world.store.paused || world.store.no_failsafe) {
-        bypass(member, LIMIT_TURNED_OFF);
+        bypass(member, LIMIT_OFF);
     }
     host->history.hook_ended_ms = world.now_ms;
     host->patroni.verdict = verdict;
@@ -41,6 +46,7 @@ static void succeed_alone(int member, const char *why)
 {
     trace(1, member, "hook succeeds, because %s", why);
     disown(member);
+    world.members[member].history.promoted_ms = world.now_ms;
     hook_end(member, FENCE_PROMOTE);
 }
 
@@ -59,6 +65,9 @@ static void read_keys(int member)
         return;
     }
     hook->safe_ms = view.holder == self ? world.now_ms + FENCE_STORE_MS : 0;
+    if (world.now_ms < hook->patience_ms) {
+        return;
+    }
     if (view.holder == self && view.off) {
         succeed_alone(member, "the fence is off");
     } else if (view.holder == self && view.record_index == 0 && !hook->told) {
@@ -80,8 +89,8 @@ void hook_step(int member)
         hook->told |= delay_ms != 0;
         hook->delay_ms = max_u64(hook->delay_ms, delay_ms);
     }
-    if (world.now_ms >= hook->read_ms) {
-        hook->read_ms = world.now_ms + FENCE_TICK_MS;
+    if (world.now_ms >= hook->read_ms && !hook->wrong_address) {
+        hook->read_ms = world.now_ms + READ_MS;
         if (connected(member, SERVERS) && suffers(member, TOKEN_DENIED)) {
             hook->safe_ms = world.now_ms + FENCE_STORE_MS;
         } else if (connected(member, SERVERS)) {

@@ -20,7 +20,7 @@ enum {
     ROUNDS = 4,
     /* Within the longest delay, two clocks gain at most twice this on each other. The rest of
      * FENCE_MARGIN_MS is for the time that a stop takes. */
-    DRIFT_MS_MAX = 400,
+    DRIFT_MS_MAX = 250,
 };
 
 struct world world;
@@ -35,7 +35,7 @@ static const char *const limit_names[LIMIT_COUNT] = {
     [LIMIT_PAUSED_MACHINE] = "two primaries, a paused machine has resumed",
     [LIMIT_DENIED] = "two primaries, the old one's token was denied",
     [LIMIT_NO_RECORD] = "two primaries, the old one's fence had not yet written the record",
-    [LIMIT_TURNED_OFF] = "two primaries, after a pause or without failsafe_mode",
+    [LIMIT_OFF] = "two primaries, after a pause or without failsafe_mode",
     [LIMIT_NO_HOOK] = "two primaries, the new one has no hook",
     [LIMIT_RESTORE] = "two primaries, a restore has replaced the record",
     [LIMIT_UNLISTED] = "two primaries, the new one was not listed",
@@ -107,7 +107,9 @@ void run_for(uint64_t duration_ms)
 {
     for (const uint64_t end_ms = world.now_ms + duration_ms;
          world.now_ms < end_ms && !world.failed;) {
-        world.now_ms += STEP_MS;
+        /* Longer steps save time. They are also the delay with which a timer fires. */
+        world.now_ms += world.event_count == 0 ? 5 * STEP_MS : STEP_MS;
+        faults_step();
         store_step();
         network_step();
         for (int i = 0; i < world.count; i++) {
@@ -124,7 +126,7 @@ static void world_init(void)
     /* ttl, loop_wait and retry_timeout */
     static const uint32_t timeouts_s[][3] = {{20, 2, 6}, {30, 10, 10}, {40, 5, 15}, {20, 10, 5}};
 
-    world = (struct world){.now_ms = 1000 * SECOND, .random = seed};
+    world = (struct world){.now_ms = 1000 * SECOND, .random = seed, .tempted = NOBODY};
     world.count = (int)between(2, MEMBERS_MAX);
     const uint32_t *timeouts = timeouts_s[between(0, ARRAY_COUNT(timeouts_s) - 1)];
     world.ttl_ms = timeouts[0] * SECOND;

@@ -31,6 +31,7 @@ void process_kill(int member, bool loses_state)
     struct process *process = &world.members[member].process;
 
     process->running = false;
+    world.members[member].history.broken_ms = world.now_ms;
     if (loses_state) {
         process->saved = false;
         disown(member);
@@ -40,7 +41,8 @@ void process_kill(int member, bool loses_state)
 static void process_start(int member)
 {
     struct process *process = &world.members[member].process;
-    const bool resumes = process->saved && process->fence.self == configured_name(member);
+    const bool resumes = process->saved && process->file.self == configured_name(member) &&
+                         process->wrong_directory == suffers(member, WRONG_DIRECTORY);
 
     trace(1, member, "fence starts %s its state", resumes ? "with" : "without");
     *process = (struct process){
@@ -48,8 +50,10 @@ static void process_start(int member)
         .saved = true,
         .wrong_directory = suffers(member, WRONG_DIRECTORY),
         .wrong_key = suffers(member, WRONG_KEY),
+        .wrong_address = suffers(member, WRONG_ADDRESS),
         .id = ++world.ids,
-        .fence = process->fence,
+        .fence = process->file,
+        .file = process->file,
     };
     if (resumes) {
         fence_resume(&process->fence, clock_of(member));
@@ -57,6 +61,7 @@ static void process_start(int member)
         fence_init(&process->fence, configured_name(member), clock_of(member));
         disown(member);
     }
+    process->file = process->fence;
 }
 
 static void send_message(int member, int to, const struct fence_message *message)
@@ -65,6 +70,7 @@ static void send_message(int member, int to, const struct fence_message *message
     const bool routine = message->kind <= FENCE_PROMISE || message->kind == process->sent;
 
     process->sent = message->kind;
+    check_message(member, message);
     trace(routine ? 2 : 1, member,
           "sends %s to db%d: tenure %" PRIu64 ", stamp %" PRIu64 ", delay %u",
           kind_names[message->kind], to + 1, message->tenure, message->stamp_ms, message->delay_ms);
@@ -85,16 +91,27 @@ static void start_request(int member, const struct fence_actions *actions)
     if (!process->has_view && actions->request != FENCE_READ) {
         fail("db%d refers to a view that its process has not read", member + 1);
     }
-    if (actions->request == FENCE_REPORT && !process->wrong_directory) {
-        check_report(member, actions->report.reason);
+    if (actions->request == FENCE_REPORT &&
+        patroni_fence_end_is_confirmed(actions->report.reason)) {
+        check_confirmation(member);
     } else if (actions->request == FENCE_CLAIM) {
         world.members[member].history.claimed_ms = actions->record.stamp_ms;
+        if (actions->record.tenure != process->fence.view.record.tenure) {
+            check_new_tenure(member);
+        }
+    }
+    if (actions->request > FENCE_WATCH) {
+        tempt(member);
     }
     process->request = actions->request;
     process->request_id = ++world.ids;
     process->timeout_ms = world.now_ms + FENCE_STORE_MS +
                           (actions->request == FENCE_WATCH ? FENCE_WATCH_MS * 17 / 16 : 0);
 
+    if (process->wrong_address) {
+        event_add(EVENT_RESULT, member, process->request_id, 0)->value = FENCE_FAILED;
+        return;
+    }
     struct event *event = event_add(EVENT_REQUEST, member, process->request_id,
                                     between(0, late ? 100u << between(0, 8) : 30));
     event->actions = *actions;
@@ -113,11 +130,11 @@ static void start_probes(int member, const struct fence_actions *actions)
             (int)(host->process.wrong_directory ? FENCE_POSTGRES_UNKNOWN : host->control);
     }
     if (actions->knock != 0) {
-        const bool answered = actions->knock > (fence_member)world.count ||
-                              connected(member, (int)actions->knock - 1);
+        const bool reached = actions->knock > (fence_member)world.count ||
+                             connected(member, (int)actions->knock - 1);
 
-        event_add(EVENT_KNOCK, member, id, answered || chance(20) ? 0 : FENCE_PROBE_MS)->value =
-            answered;
+        event_add(EVENT_KNOCK, member, id, reached || chance(20) ? 0 : FENCE_PROBE_MS)->value =
+            reached;
     }
     if (actions->probe) {
         const bool alive = patroni_responds(member);
@@ -134,11 +151,16 @@ static void act(int member)
 
     fence_step(&process->fence, clock_of(member), &actions);
     process->wake_ms = actions.wake_ms;
+    if (actions.message.kind != FENCE_NOTHING || actions.request != FENCE_IDLE || actions.exit ||
+        actions.stop != PATRONI_FENCE_END_UNKNOWN || actions.verdict != FENCE_WAIT) {
+        process->file = process->fence;
+    }
     if (actions.stop != PATRONI_FENCE_END_UNKNOWN && !process->stopping) {
         trace(1, member, "fence stops PostgreSQL (%s)", patroni_fence_end_name(actions.stop));
         if (!process->wrong_directory) {
             check_stop(member, actions.stop);
         }
+        tempt(member);
         process->stopping = true;
         process->stopped_ms = world.now_ms + between(STEP_MS, 100);
     }
@@ -156,6 +178,9 @@ static void act(int member)
     if (actions.verdict != FENCE_WAIT) {
         trace(1, member, "fence %s the promotion",
               actions.verdict == FENCE_PROMOTE ? "permits" : "refuses");
+        if (actions.verdict == FENCE_PROMOTE) {
+            check_permission(member);
+        }
         if (process->hook_id == world.members[member].hook.id && process->hook_id != 0) {
             hook_end(member, actions.verdict);
         }
@@ -196,6 +221,7 @@ static void receive(const struct event *event)
     const struct fence_message response =
         fence_on_message(&world.members[member].process.fence, &event->message, clock_of(member));
     if (response.kind != FENCE_NOTHING) {
+        world.members[member].process.file = world.members[member].process.fence;
         send_message(member, event->source, &response);
     }
 }
@@ -279,6 +305,7 @@ static bool must_withdraw(int member)
 
     return suffers(member, FENCE_RETIRED) || process->fence.self != configured_name(member) ||
            process->wrong_directory != suffers(member, WRONG_DIRECTORY) ||
+           process->wrong_address != suffers(member, WRONG_ADDRESS) ||
            process->wrong_key != suffers(member, WRONG_KEY);
 }
 

@@ -9,7 +9,8 @@
  * - fence_process.c calls the rules as `proconsul fence` does, and fence_hook.c as its hook does.
  * - fence_patroni.c stands for Patroni and PostgreSQL.
  * - fence_fault.c injects random faults, and fence_story.c single incidents, which it times.
- * - fence_check.c has the properties that always hold, and their exceptions.
+ * - fence_check.c has the properties that always hold, and their exceptions. fence_argument.c has
+ *   the steps of their proof.
  *
  * Times are those of `world.now_ms`, unless a comment names a member's clock. */
 
@@ -41,6 +42,7 @@ enum trouble {
     WRONG_NAME,
     WRONG_DIRECTORY,
     WRONG_KEY,
+    WRONG_ADDRESS, /* of the agent */
     TOKEN_DENIED,
     WRITES_FAIL,
     TROUBLE_COUNT,
@@ -52,6 +54,7 @@ enum weather {
     PACKETS_LOST,
     PACKETS_LATE, /* and repeated */
     REQUESTS_LATE,
+    SERVERS_SLOW,
     PAUSED,
     NO_FAILSAFE,
     WEATHER_COUNT,
@@ -64,7 +67,7 @@ enum limit {
     LIMIT_PAUSED_MACHINE,
     LIMIT_DENIED,
     LIMIT_NO_RECORD,
-    LIMIT_TURNED_OFF,
+    LIMIT_OFF,
     LIMIT_NO_HOOK,
     LIMIT_RESTORE,
     LIMIT_UNLISTED,
@@ -110,6 +113,8 @@ struct store {
     uint64_t index;
     struct versions versions;
     struct fence_record record;
+    uint64_t written_ms;
+    struct fence_end last_report;
     int holder;
     unsigned failsafe; /* a bit for each member */
     unsigned timeline;
@@ -132,10 +137,10 @@ struct store {
 
 struct process {
     bool running, saved, withdrawing, stopping;
-    bool wrong_directory, wrong_key;
+    bool wrong_directory, wrong_key, wrong_address;
     uint64_t id;
-    struct fence fence;
-    uint64_t wake_ms; /* on the member's clock */
+    struct fence fence, file; /* the state of the rules, and its saved copy */
+    uint64_t wake_ms;         /* on the member's clock */
     uint64_t withdrawn_ms, stopped_ms;
 
     enum fence_kind sent; /* the last kind of datagram */
@@ -154,11 +159,11 @@ struct process {
 struct hook {
     uint64_t id;       /* 0 unless it runs */
     uint64_t began_ms; /* on the member's clock */
-    uint64_t found_ms, read_ms;
+    uint64_t found_ms, read_ms, patience_ms;
     uint64_t safe_ms; /* Its last read permits a promotion until then. */
     fence_member self;
     uint64_t delay_ms;
-    bool held, told;
+    bool held, told, wrong_address;
 };
 
 enum postgres {
@@ -182,9 +187,13 @@ struct patroni {
 
 /* What the checks know of a member. They never look at the state of the rules. */
 struct history {
-    bool owns;       /* Its fence has seen its own record, and has had no reason to give it up. */
-    bool turned_off; /* Its fence has seen a pause, and has written no record since. */
-    bool sees_off;
+    bool owns;    /* Its fence has seen its own record, and has had no reason to give it up. */
+    bool was_off; /* Its fence has seen a pause, and has written no record since. */
+    bool sees_off, sees_record; /* in its fence's last view */
+    uint64_t promoted_ms;       /* when its hook succeeded alone, or 0 since the next began */
+    uint64_t stalled_ms;
+    uint64_t sure_ms; /* when its fence last read that it holds the lock */
+    uint64_t promised_ms[MEMBERS_MAX];
     uint64_t claimed_ms;              /* the stamp of its last write in this tenure */
     enum limit bypassed;              /* why a successor need not have waited for its record */
     struct fence_set listed, members; /* in that record, and in "failsafe" */
@@ -231,6 +240,11 @@ struct world {
     uint64_t shortest_ms; /* the shortest delay of this round */
     bool failed;
     size_t event_count;
+
+    /* The faults of this round. */
+    uint64_t kinds[5];
+    uint64_t kind_count, temptations;
+    int tempted;
 };
 extern struct world world;
 
@@ -248,6 +262,11 @@ static inline bool suffers(int member, enum trouble trouble)
 static inline bool weather_is(enum weather weather)
 {
     return world.weather_ms[weather] > world.now_ms;
+}
+
+static inline bool within(uint64_t time_ms, uint64_t duration_ms)
+{
+    return time_ms + duration_ms >= world.now_ms;
 }
 
 static inline uint32_t long_delay_ms(void)
@@ -318,6 +337,9 @@ void weather_begin(enum weather weather, uint64_t duration_ms);
 void cut_link(int member, int other, uint64_t duration_ms);
 void cut_host(int member, uint64_t duration_ms);
 void settings_draw(void);
+/* Marks a delicate moment of a member, at which a fault may follow at once. */
+void tempt(int member);
+void faults_step(void);
 void faults_inject(void);
 void faults_end(void);
 void story_play(void);
@@ -332,10 +354,20 @@ void disown(int member);
 void bypass(int member, enum limit limit);
 void check_view(int member, const struct fence_view *view);
 void check_stop(int member, enum patroni_fence_end reason);
-void check_report(int member, enum patroni_fence_end reason);
 void check_end_of_lock(int member);
+/* Returns true if no stated limit keeps this member's fence from stopping it. */
+bool must_be_fenced(int member);
 void check_step(void);
 /* Runs until there is one primary with a complete record, and then checks the idle cluster. */
 void check_recovery(void);
+
+/* --- fence_argument.c --- */
+
+void check_lease(void);
+void check_claim(int member);
+void check_new_tenure(int member);
+void check_message(int member, const struct fence_message *message);
+void check_confirmation(int member);
+void check_permission(int member);
 
 #endif

@@ -3,6 +3,7 @@
 
 #include <inttypes.h>
 
+#include "kv/util/macros.h"
 #include "tests/sim/fence/fence_sim.h"
 
 static struct store *const store = &world.store;
@@ -14,13 +15,14 @@ uint32_t store_delay_ms(bool allowed)
     return valid && store->synchronous && allowed ? store->setting_ms : long_delay_ms();
 }
 
-/* Only a primary's fence asks the servers whether they allow the short delay. */
+/* Only the holder's fence asks the servers whether they allow the short delay. */
 static bool knows_allowed(int member)
 {
     struct process *process = &world.members[member].process;
 
-    if (world.members[member].postgres == POSTGRES_PRIMARY &&
-        (process->polled_ms == 0 || world.now_ms > process->polled_ms + 10 * SECOND)) {
+    if (store->holder != member) {
+        process->polled_ms = 0;
+    } else if (process->polled_ms == 0 || world.now_ms > process->polled_ms + 10 * SECOND) {
         process->polled_ms = world.now_ms;
         process->allowed = !store->forbidden;
     }
@@ -97,10 +99,16 @@ void store_restore(bool older)
     store->versions.record = older ? store->saved_index : 0;
     store->index++;
     bypass(NOBODY, LIMIT_RESTORE);
+    if (store->versions.record != 0) {
+        world.shortest_ms = min_u64(world.shortest_ms, store->record.delay_ms);
+    }
 }
 
 static uint64_t latency_ms(void)
 {
+    if (weather_is(SERVERS_SLOW)) {
+        return 200;
+    }
     return between(0, weather_is(REQUESTS_LATE) && chance(50) ? 100u << between(0, 6) : 30);
 }
 
@@ -141,7 +149,10 @@ static bool claim(const struct event *event)
         store->saved_record = store->record;
         store->saved_index = store->versions.record;
     }
+    check_claim(event->member);
+    world.shortest_ms = min_u64(world.shortest_ms, record->delay_ms);
     store->record = *record;
+    store->written_ms = world.now_ms;
     store->versions.record = ++store->index;
     return true;
 }
@@ -159,6 +170,7 @@ static bool report(const struct event *event)
     if (event->sender <= MEMBERS_MAX) {
         store->reports[event->sender - 1] = actions->report.tenure;
     }
+    store->last_report = actions->report;
     if (actions->deletes) {
         store->record = (struct fence_record){0};
         store->versions.record = 0;

@@ -15,8 +15,8 @@ enum {
 };
 
 static const enum trouble fence_troubles[] = {
-    FENCE_KILLED,    FENCE_FROZEN, FENCE_RETIRED, WRONG_NAME,
-    WRONG_DIRECTORY, WRONG_KEY,    TOKEN_DENIED,  WRITES_FAIL,
+    FENCE_KILLED,  FENCE_FROZEN, FENCE_RETIRED, WRONG_NAME,  WRONG_DIRECTORY,
+    WRONG_ADDRESS, WRONG_KEY,    TOKEN_DENIED,  WRITES_FAIL,
 };
 
 static enum trouble any_fence_trouble(void)
@@ -112,7 +112,7 @@ static void host_dies_with_broken_fences(int primary)
     for (int i = 0; i < world.count; i++) {
         if (i != primary || chance(30)) {
             afflict(i, i == primary ? FENCE_KILLED : any_fence_trouble(), LONG_MS);
-            denied |= suffers(i, TOKEN_DENIED);
+            denied |= suffers(i, TOKEN_DENIED) || suffers(i, WRONG_ADDRESS);
         }
     }
     expect_no_change(primary, between(0, 10 * SECOND), "a failure of several fences");
@@ -130,16 +130,24 @@ static void switchover(int primary)
         cut_link(primary, world.store.candidate, LONG_MS);
     }
     expect_successor(primary, world.now_ms + world.loop_ms + 2 * SLACK_MS, 1500, "a switchover");
+    run_for(SECOND);
+    if (world.store.last_report.reason != PATRONI_FENCE_END_DEMOTED) {
+        fail("a switchover is not reported as a demotion");
+    }
 }
 
 static void patroni_is_killed(int primary)
 {
     afflict(primary, chance(50) ? PATRONI_KILLED : PATRONI_FROZEN, LONG_MS);
-    if (chance(50)) { /* Its agent has died too. */
+    const bool deaf = chance(30);
+
+    if (deaf) { /* Only the servers can tell it of its successor. */
+        afflict(primary, WRONG_KEY, LONG_MS);
+    } else if (chance(50)) { /* Its agent has died too. */
         cut_link(primary, SERVERS, LONG_MS);
     }
     const uint64_t session_ms = world.store.session_ms[primary];
-    expect_no_change(primary, session_ms - world.now_ms - 2 * STEP_MS, "the last session");
+    expect_no_change(primary, session_ms - world.now_ms - 10 * STEP_MS, "the last session");
     expect_successor(primary, session_ms + 2 * SLACK_MS, 1500, "the end of Patroni");
 }
 
@@ -163,7 +171,16 @@ static void one_fence_breaks(int primary)
     const uint64_t duration_ms = between(0, 2 * world.ttl_ms);
     const int member = chance(50) ? primary : any_member();
 
-    afflict(member, any_fence_trouble(), duration_ms);
+    if (chance(30) && delay_ms() > PATRONI_FENCE_DELAY_MS_MIN) {
+        weather_begin(SERVERS_SLOW, LONG_MS);
+        afflict(any_replica(primary), HOST_DOWN, LONG_MS);
+        afflict(primary, chance(50) ? FENCE_KILLED : FENCE_FROZEN, duration_ms);
+    } else {
+        afflict(member, any_fence_trouble(), duration_ms);
+    }
+    if (suffers(primary, WRONG_ADDRESS)) {
+        afflict(primary, PATRONI_KILLED, world.ttl_ms - world.loop_ms - 2 * SECOND);
+    }
     expect_no_change(primary, duration_ms + world.ttl_ms, "the failure of one fence");
 }
 
@@ -184,7 +201,13 @@ static void servers_are_down(int primary)
 static void cut_in_a_pause(int primary)
 {
     weather_begin(PAUSED, LONG_MS);
-    run_for(world.loop_ms + SECOND);
+    run_for(SECOND);
+    const unsigned writes = world.store.writes;
+
+    run_for(world.loop_ms);
+    if (world.store.versions.record != 0 || world.store.writes != writes) {
+        fail("the fence writes in a pause");
+    }
     cut_host(primary, LONG_MS);
     run_for(2 * world.ttl_ms);
     if (sole_primary() != primary) {
@@ -204,16 +227,21 @@ static void record_is_lost_in_a_cut(int primary)
     run_for(5 * SECOND);
 }
 
-/* The successor's hook must not outlast its lock, and then succeed. */
-static void successor_is_cut_off(int primary)
+/* Returns a member whose hook has just begun to wait for a whole delay. */
+static int begin_long_hook(int primary)
 {
     afflict(primary, HOST_DOWN, LONG_MS);
     store_end_session(primary);
-    while (!world.failed &&
-           (world.store.holder == NOBODY || world.members[world.store.holder].hook.id == 0)) {
+    while (world.store.holder == NOBODY && !world.failed) {
         run_for(STEP_MS);
     }
-    const int successor = world.store.holder;
+    return world.failed ? primary : world.store.holder;
+}
+
+/* The successor's hook must not outlast its lock, and then succeed. */
+static void successor_is_cut_off(int primary)
+{
+    const int successor = begin_long_hook(primary);
 
     if (chance(50)) {
         afflict(successor, FENCE_KILLED, LONG_MS);
@@ -221,6 +249,73 @@ static void successor_is_cut_off(int primary)
     }
     cut_host(successor, LONG_MS);
     run_for(3 * world.ttl_ms);
+}
+
+static void expect_record(bool expected, const char *what)
+{
+    if (!expected) {
+        fail("the record does not show %s", what);
+    }
+}
+
+/* `proconsul status` relies on the record. */
+static void record_follows_the_cluster(int primary)
+{
+    const struct fence_record *record = &world.store.record;
+    const int replica = any_replica(primary);
+
+    world.store.setting_ms = 9 * SECOND - world.store.setting_ms % (9 * SECOND) / 2;
+    store_touch_config();
+    world.shortest_ms = min_u64(world.shortest_ms, delay_ms());
+    run_for(SECOND);
+    expect_record(record->delay_ms == delay_ms(), "the new delay");
+
+    afflict(replica, FENCE_KILLED, 5 * SECOND);
+    run_for(5 * SECOND);
+    expect_record(fence_set_has(&record->silent, name_of(replica)), "a silent member");
+    run_for(2 * SECOND);
+    expect_record(record->silent.count == 0, "that a member responds again");
+
+    afflict(replica, FENCE_RETIRED, 3 * SECOND);
+    run_for(SECOND);
+    expect_record(!fence_set_has(&record->listed, name_of(replica)), "that a member has left");
+    run_for(4 * SECOND);
+    expect_record(fence_set_has(&record->listed, name_of(replica)), "that a member has returned");
+
+    run_for(PATRONI_FENCE_REFRESH_MS + SECOND);
+    expect_record(within(world.store.written_ms, PATRONI_FENCE_REFRESH_MS), "a recent time");
+
+    afflict(primary, FENCE_RETIRED, LONG_MS);
+    run_for(SECOND);
+    expect_record(record->owner == 0, "that the owner has left");
+}
+
+/* Its Patroni is frozen, and so does not cancel the hook. */
+static void successor_loses_the_lock(int primary)
+{
+    const int successor = begin_long_hook(primary);
+
+    afflict(successor, PATRONI_FROZEN, LONG_MS);
+    run_for(SECOND);
+    store_set_holder(primary);
+    run_for(SECOND);
+    if (world.members[successor].patroni.verdict != FENCE_REFUSE) {
+        fail("the hook does not fail, although another member holds the lock");
+    }
+}
+
+static void starved_primary_is_cut_off(int primary)
+{
+    afflict(primary, PATRONI_KILLED, LONG_MS);
+    cut_host(primary, LONG_MS);
+    world.strict = false;
+    for (uint64_t second = 0; second < delay_ms() / SECOND + 7; second++) {
+        afflict(primary, FENCE_FROZEN, 800);
+        run_for(SECOND + 100);
+    }
+    if (world.members[primary].postgres == POSTGRES_PRIMARY) {
+        fail("a fence that is always late stops nothing");
+    }
 }
 
 void story_play(void)
@@ -237,6 +332,9 @@ void story_play(void)
         one_fence_breaks,
         servers_are_down,
         cut_in_a_pause,
+        starved_primary_is_cut_off,
+        record_follows_the_cluster,
+        successor_loses_the_lock,
         successor_is_cut_off,
         record_is_lost_in_a_cut,
     };

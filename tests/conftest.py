@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-pytest.register_assert_rewrite("harness")
+pytest.register_assert_rewrite("harness", "fenced")
 pytest_plugins = ["harness.plugin"]
 
 LABELS = ("default", "system", "deep", "release", "dist", "current")

@@ -334,12 +334,13 @@ endforeach()
 # These files take most of a minute, or more.
 string(CONCAT SLOW_FILES "test_(acl.*|alerts|asking|bootstrap|client_dns|cluster|container|damage|"
               "datacenters|demo|disk|dns_(clients|faults|recipes)|doctor|encryption|"
+              "fence_(controls|failover|generated|layouts)|"
               "explain|failure_detection|fleet|founding|gossip|growth|harness|manual|membership|"
               "migration|network|package|partition|patroni|pause|prediction|rejoin|rpc|soak|spool|"
               "site_removal|streaming|paused_server|tls|tutorial|upgrade|wan|.*guides?)[.]py$")
 # The deep, release or dist tests of these files take ten minutes or more.
 string(CONCAT SLOWEST_FILES "/test_(ansible.*|container|etcd_guide|migration_guide|prediction_live|"
-              "release_files|runbooks|schedules)[.]py$")
+              "fence_broken|release_files|runbooks|schedules)[.]py$")
 # CI repeats these files under ASan and UBSan: keys, sessions, DNS, agents and restarts. The label
 # analysis repeats the other end-to-end tests, except those in NOT_UNDER_ASAN.
 string(CONCAT ASAN_IN_CI "/test_(cluster|session_moves|client_dns|dns_decoder|primary_name|"
@@ -478,6 +479,9 @@ endfunction()
 proconsul_current_test(e2e/patroni/test_patroni 200)
 proconsul_current_test(e2e/patroni/test_partition 50)
 proconsul_current_test(e2e/fence/test_install 90 -m system)
+proconsul_current_test(e2e/fence/test_fence_failover 300)
+proconsul_current_test(e2e/fence/test_fence_controls 200)
+proconsul_current_test(e2e/fence/test_fence_asynchronous 80)
 proconsul_current_test(e2e/patroni/test_client_timeouts 60 -k pgbouncer)
 proconsul_current_test(e2e/patroni/test_steady_primary 220)
 proconsul_current_test(e2e/patroni/test_server_restart 30)

@@ -61,6 +61,9 @@ class MaintainedHost(GuideHost):
         """Like sql(), in the application's database."""
         return self.attempt("psql -h 127.0.0.1 -d shop -qAt", stdin=query).stdout.strip()
 
+    def fence_log(self):
+        return self.host.unit_log("proconsul-fence@patroni")
+
     def mounts(self):
         return super().mounts() | self.owner.programs
 
@@ -97,6 +100,13 @@ class MaintainedSite(GuideSite):
         shutil.rmtree(host.directory / "files", ignore_errors=True)
         shutil.copytree(self.files(host), host.directory / "files")
         host.run("cd files\n" + guide("deploy", "install"))
+
+    def install_fence(self, host, scope, member):
+        """Installs the generated file, for a member that may have another name than its host."""
+        text = (self.files(host) / ("fence-%s.conf" % scope)).read_text()
+        script = "install -o postgres -m 0600 /dev/stdin /etc/patroni/fence-{0}.conf\n"
+        script += "systemctl restart proconsul-fence@{0}"
+        host.run(script.format(scope), stdin=text.replace('"%s"' % host.name, '"%s"' % member))
 
     def generated(self, host, scope):
         """Returns the host's generated settings for Patroni."""
@@ -213,6 +223,7 @@ def upgrade_patroni(site):
 
 def upgrade_postgresql(site):
     primary, replicas = site.primary(), site.replicas()
+    logs = {host: len(host.fence_log()) for host in site.of("db")}
     with site.procedure("Upgrade PostgreSQL"):
         primary.run(block("check-upgrade"))
         site.pgbouncer("PAUSE")
@@ -239,6 +250,8 @@ def upgrade_postgresql(site):
             host.run(block("upgrade-replica"))
             host.run("grep -x 15 /var/lib/postgresql/patroni.15/PG_VERSION")
         site.wait_primary(primary)
+        site.wait_fenced()
+    assert not any("stopping PostgreSQL" in host.fence_log()[logs[host] :] for host in logs)
     assert {host.sql("SHOW server_version_num")[:2] for host in site.of("db")} == {"17"}
 
 
@@ -293,6 +306,7 @@ def rename_a_member_and_its_host(site):
         host.run("systemctl restart proconsul")
         host.edit_patroni(lambda config: config.update(site.generated(host, "patroni")))
         host.edit_patroni(lambda config: config.update(name="renamed"))
+        site.install_fence(host, "patroni", "renamed")
         host.run("systemctl start patroni")
         site.app.run(guide("deploy", "revoke", NAME=old_name), token="")
         (lost,) = wait_for(
@@ -317,6 +331,7 @@ def add_cluster(site, scope, spare):
     site.install_files(host)
     host.write_patroni((site.files(host) / ("config-%s.yml" % scope)).read_text())
     install_certificates(site.files(host), host.directory / "etc" / "patroni")
+    site.install_fence(host, scope, host.name)
     host.run(RESOLVER % site.app.directory)
     site.running.append(host)
     return host
@@ -433,7 +448,7 @@ def start_over(site, host, scope):
 def remove_a_cluster(site, scope, members):
     for host in members:
         stop_member(host, scope)
-        host.run("systemctl disable patroni")
+        host.run("systemctl disable patroni; systemctl disable --now proconsul-fence@" + scope)
         host.run("rm -f /etc/proconsul.d/db-replica.hcl; systemctl reload proconsul")
         host.roles.discard("db")
     assert site.app.attempt("proconsul status").returncode != 0

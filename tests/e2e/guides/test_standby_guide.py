@@ -102,27 +102,33 @@ class MappedHost:
         self.run("agent", command, stop_statuses=[1])
 
     def start_patroni(self):
-        """Only Patroni's file is generated. The agents have no ACLs, and ignore its token."""
+        """The agents' files are not generated. They have no ACLs, and ignore Patroni's token."""
         options = "-server {0}={1} -database {0} -scope patroni".format(self.name, self.address)
         succeed(self.directory, "create -datacenter dc%d %s" % (1 + self.standby, options))
         path = pathlib.Path(self.directory, "site")
         secrets = json.loads((path / "secrets.json").read_text())
-        secrets["database_ca"] = json.loads((self.shared / "secrets.json").read_text())[
-            "database_ca"
-        ]
+        shared = json.loads((self.shared / "secrets.json").read_text())
+        secrets |= {name: shared[name] for name in ("database_ca", "fence_keys")}
         (path / "secrets.json").write_text(json.dumps(secrets))
         (path / "local/patroni").mkdir(parents=True)
         settings = self.text("standby.hcl" if self.standby else "pg_hba.hcl")
         (path / "local/patroni/patroni.hcl").write_text(TIMING + settings)
         give_passwords(path, "PASSWORD")
         succeed(self.directory, "generate")
-        config = (path / "hosts" / self.name / "config-patroni.yml").read_text()
-        install_certificates(path / "hosts" / self.name, self.directory)
-        self.host.write("config.yml", self.localize(config))
+        files = path / "hosts" / self.name
+        install_certificates(files, self.directory)
+        fence = (files / "fence-patroni.conf").read_text()
+        self.host.write("fence-patroni.conf", self.localize(fence))
+        self.host.write("config.yml", self.localize((files / "config-patroni.yml").read_text()))
+        self.run("fence", AS_POSTGRES + "proconsul fence fence-patroni.conf")
         self.run("patroni", AS_POSTGRES + "patroni config.yml")
 
     def sql(self, statement):
         return self.sh("PGPASSWORD=PASSWORD psql -h 127.0.0.1 -U postgres -Atqc '%s'" % statement)
+
+    def record(self):
+        """Returns the record of the fences in this host's datacenter."""
+        return json.loads(self.sh("proconsul kv get service/patroni/fence") or "{}")
 
     def rcode(self, name):
         return re.search(
@@ -140,7 +146,7 @@ class MappedHost:
 @pytest.fixture(name="site")
 def build_site():
     with Site(0, namespaces=True) as site:
-        # This directory has the database CA of all hosts.
+        # This directory has the database CA and the fences' key of all hosts.
         succeed(site.dir, "create -server s=10.0.0.1 -database s -scope patroni")
         yield site
 
@@ -193,6 +199,8 @@ def test_a_standby_follows_a_failover_outlasts_a_cut_and_is_promoted(site):
         lambda: re.search(r"db-12 .*Sync Standby .*(running|streaming)", first.output_of("list")),
         120,
     )
+    wait_for("a fenced cluster", lambda: first.record().get("listed") == [second.name])
+    assert not standby.record()
     first.host.die()
     wait_for(
         "the new primary's name in dc2",
@@ -226,7 +234,8 @@ def test_a_standby_follows_a_failover_outlasts_a_cut_and_is_promoted(site):
     standby.wait_row(number)
     assert leaders() == before
     for process, start in zip(processes, logs):
-        assert not re.search("demot|Error communicating with DCS", process.log()[start:], re.I)
+        trouble = "demot|Error communicating with DCS|stopping PostgreSQL"
+        assert not re.search(trouble, process.log()[start:], re.I)
 
     # 3. dc1 is lost, and the server of dc2 restarts. The standby cluster is promoted without dc1.
     set_link(site, False)
@@ -240,6 +249,7 @@ def test_a_standby_follows_a_failover_outlasts_a_cut_and_is_promoted(site):
         180,
     )
     assert standby.sql("INSERT INTO t SELECT max(n) + 1 FROM t RETURNING n") == str(number + 1)
+    assert standby.record()["member"] == standby.name
     assert far_server.rcode("other.service.dc1.consul") == "SERVFAIL"
     far_server.output_of("forget")
     wait_for(

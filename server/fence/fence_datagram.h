@@ -3,11 +3,10 @@
 
 /* The datagrams between the fences of a cluster. The integers are little-endian:
  *
- *   "PCFN", u8 version, u8 kind, u64 from, u64 to, u64 tenure, u64 stamp_ms, u32 delay_ms,
- * signature
+ *   "PCFN", u8 version, u8 kind, u64 from, u64 to, u64 tenure, u64 stamp_ms, u32 delay_ms
  *
- * The signature is the HMAC-SHA256 of the earlier bytes, followed by the cluster's prefix. Only one
- * thread may call these functions. */
+ * A signature follows. It is the HMAC-SHA256 of the earlier bytes, followed by the cluster's
+ * prefix. Only one thread may call these functions. */
 
 #include "kv/util/buffer.h"
 #include "server/fence/fence_file.h"

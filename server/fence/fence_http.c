@@ -8,6 +8,7 @@
 
 #include "kv/util/percent.h"
 #include "server/base/text.h"
+#include "server/net/http/http_writer.h"
 #include "server/net/tls.h"
 
 enum {
@@ -195,7 +196,7 @@ static void put_request(struct fence_http *http, struct slice path, const struct
                       endpoint->host, endpoint->port);
     }
     if (http->token != NULL && http->token[0] != '\0') {
-        buffer_printf(out, "X-Consul-Token: %s\r\n", http->token);
+        http_put_header_text(out, "X-Consul-Token", http->token);
     }
     if (body != NULL) {
         buffer_printf(out, "Content-Length: %zu\r\n\r\n", body->size);

@@ -145,11 +145,11 @@ static void on_resolved(void *context, int status, const struct resolve_result *
     process->network.bind_lookup = NULL;
     if (problem != NULL && !process->network.bind_failed) {
         fence_log(LOG_ERROR,
-                  "cannot listen on UDP port %u of %s: %s. This member gives no promises until "
-                  "that works. Check listen",
-                  listen->port, listen->host, problem);
+                  "cannot listen on UDP: %s. This member gives no promises until that works. Check "
+                  "listen: host=%s port=%u",
+                  problem, listen->host, listen->port);
     } else if (problem == NULL && process->network.bind_failed) {
-        fence_log(LOG_INFO, "listening on UDP port %u of %s", listen->port, listen->host);
+        fence_log(LOG_INFO, "listening on UDP: host=%s port=%u", listen->host, listen->port);
     }
     process->network.bind_failed = problem != NULL;
 }

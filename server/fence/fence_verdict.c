@@ -22,7 +22,7 @@ bool fence_verdict_look(struct fence_process *process)
         if (!process->hook.decided) {
             fence_on_hook(rules, false, now_ms);
             fence_log(LOG_WARN, "the hook has ended without a verdict after %.2f s",
-                      (double)(now_ms - process->hook.found_ms) / 1e3);
+                      (double)duration_since_ms(process->hook.found_ms, now_ms) / 1e3);
         }
     }
     if ((process->hook.fd = fence_link_connect(&process->hook.links.hook)) < 0) {

@@ -90,6 +90,7 @@ EXPECTED = {
     "a restart of a replica": REPLICA_DOWN,
     "a restart of the synchronous standby": STANDBY_DOWN,
     "a restart of an agent": set(),
+    "a restart of a fence": set(),
     "a restart of a server": SERVER_DOWN,
     # A new leader counts a follower as healthy only once it has caught up in the new term.
     "a restart of the leader": SERVER_DOWN | {"ProconsulNoServerToSpare"},
@@ -213,7 +214,8 @@ class Week:
         recommended = yaml.safe_load((self.files / "recommended-dcs.yml").read_text())
         parameters = member.dcs_settings["postgresql"]["parameters"]
         parameters |= recommended.pop("postgresql")["parameters"]
-        member.dcs_settings |= recommended
+        member.dcs_settings |= recommended | {"proconsul": {"early_failover": 18}}
+        member.fence.enabled = True
         return member
 
     def start(self):
@@ -391,6 +393,14 @@ class Week:
                     restart(member)
                     self.wait_replicas()
 
+    def restart_fences(self):
+        for member in self.cluster.members:
+            with self.event("a restart of a fence", member):
+                member.fence.stop()
+                self.sample("status", self.app)
+                self.sample("doctor", self.app)
+                member.fence.start()
+
     def restart_agents(self):
         for agent in self.site.agents:
             with self.event("a restart of an agent", agent):
@@ -465,6 +475,7 @@ def test_a_healthy_site_raises_no_alarm():
             week.add_replica()
             week.restart_replicas()
             week.restart_agents()
+            week.restart_fences()
             week.restart_servers()
             week.switch_over()
             week.back_up()

@@ -131,7 +131,7 @@ static void test_a_listing_gives_the_view(void **state)
     }
 }
 
-static void test_too_many_members_turn_the_fence_off(void **state)
+static void test_the_fence_of_too_many_members_is_off(void **state)
 {
     (void)state;
     for (int others = FENCE_MEMBERS_MAX; others <= FENCE_MEMBERS_MAX + 1; others++) {
@@ -253,7 +253,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_listing_gives_the_view),
-        cmocka_unit_test(test_too_many_members_turn_the_fence_off),
+        cmocka_unit_test(test_the_fence_of_too_many_members_is_off),
         cmocka_unit_test(test_an_incomplete_listing_is_no_view),
         cmocka_unit_test(test_a_write_has_the_conditions_of_its_rule),
         cmocka_unit_test(test_only_three_states_tell_the_permission),

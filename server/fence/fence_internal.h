@@ -115,7 +115,7 @@ struct fence_process {
 
     /* What the log has last said about each subject. */
     struct {
-        uint64_t store, mode, record, promises, directory, mark, host, tenure;
+        uint64_t read, write, mode, record, promises, directory, mark, host, tenure;
     } said;
 };
 

@@ -69,6 +69,14 @@ static void complain(struct fence_process *process, int error)
     process->state.failed = true;
 }
 
+/* A later process must not resume from a state that is older than this process's. */
+static void discard(const struct fence_process *process)
+{
+    if (ftruncate(process->state.fd, 0) != 0) {
+        (void)unlink(process->state.path);
+    }
+}
+
 static void choose_path(struct fence_process *process)
 {
     const char *service = getenv("RUNTIME_DIRECTORY"), *name = basename(process->path);
@@ -98,6 +106,7 @@ bool fence_state_open(struct fence_process *process, uint64_t now_ms)
         fence_resume(&saved->rules, now_ms);
         return true;
     }
+    discard(process);
     memset(saved, 0, STATE_BYTES_MIN);
     saved->identity = identity;
     memcpy(saved->real_path, process->file.data_dir, sizeof(saved->real_path));
@@ -123,8 +132,5 @@ void fence_state_save(struct fence_process *process)
         return;
     }
     complain(process, size < 0 ? errno : ENOSPC);
-    /* The next process must not resume from a state that this one has left behind. */
-    if (ftruncate(process->state.fd, 0) != 0) {
-        (void)unlink(process->state.path);
-    }
+    discard(process);
 }

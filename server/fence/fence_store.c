@@ -14,23 +14,23 @@ enum {
     STATUS_QUICK_COUNT = 10, /* requests without a result before the interval grows */
 };
 
-static void log_result(struct fence_process *process, enum fence_result result, int status)
+static void log_result(struct fence_process *process, bool read, enum fence_result result,
+                       int status)
 {
-    const char *problem = process->store.http.problem.text;
-    const bool read = process->store.request == FENCE_READ || process->store.request == FENCE_WATCH;
-    uint64_t *said = &process->said.store;
+    const char *problem = process->store.http.problem.text, *verb = read ? "read" : "write";
+    uint64_t *said = read ? &process->said.read : &process->said.write;
 
     if (result == FENCE_DENIED) {
         fence_log_change(said, LOG_ERROR,
-                         "the token is denied, so the fence cannot keep or follow the record. Put "
-                         "Patroni's token into %s: %s",
-                         process->path, problem);
+                         "the token is denied, so the fence cannot %s the record. Put Patroni's "
+                         "token into %s: %s",
+                         verb, process->path, problem);
     } else if (result == FENCE_FAILED && status == 409) {
         fence_log(LOG_DEBUG, "the keys have changed before a write: %s", problem);
     } else if (result == FENCE_FAILED) {
-        fence_log_change(said, LOG_WARN, "cannot use the cluster's keys: %s", problem);
-    } else if (*said != 0 && (!read || !process->saved.rules.denied)) {
-        fence_log(LOG_INFO, "can use the cluster's keys again");
+        fence_log_change(said, LOG_WARN, "cannot %s the cluster's keys: %s", verb, problem);
+    } else if (*said != 0) {
+        fence_log(LOG_INFO, "can %s the cluster's keys again", verb);
         *said = 0;
     }
 }
@@ -66,7 +66,7 @@ static void on_response(struct fence_http *http, int status)
     } else {
         fence_on_store(&process->saved.rules, result, now_ms);
     }
-    log_result(process, result, status);
+    log_result(process, read, result, status);
     if (process->store.request == FENCE_END_LOCK && result == FENCE_DONE) {
         fence_log(LOG_WARN,
                   "ending the lock early, because its holder's host has been silent for the delay: "

@@ -264,3 +264,20 @@ def test_a_hook_without_a_fence_succeeds_whatever_is_wrong(cluster):
     began = time.monotonic()
     assert replica.run("hook", "-delay=1s").returncode == 0
     assert time.monotonic() - began >= 2
+
+
+def test_a_hook_that_has_lost_the_servers_outwaits_its_deadline(cluster):
+    """Its lock may expire meanwhile, and a third member may be promoted."""
+    member = cluster.primary
+    cluster.write_keys()
+    cluster.put("fence", {"member": "b", "tenure": 1, "delay_ms": 1000 * DELAY})
+    hook = member.host.start("hook", *member.command("hook"), **member.owner)
+    wait_for("the hook's read", lambda: "waiting until the former primary" in hook.log())
+    cluster.server.pause()
+    try:
+        time.sleep(DELAY + 2)
+        assert hook.alive()
+        hook.expect_exit(0)
+    finally:
+        cluster.server.resume()
+    hook.wait_exit(0)

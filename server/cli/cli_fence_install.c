@@ -46,6 +46,46 @@ static bool is_instance_name(struct slice name)
            strspn(name.data, INSTALL_NAME_CHARACTERS) >= name.size;
 }
 
+/* Returns the settings in the text of a fence's file, or NULL with a message in `err`. */
+static json_t *parse_settings(struct slice text, const char *name, struct errmsg *err)
+{
+    struct errmsg reason = {"it is not an object"};
+    json_t *settings = text_read(&text, &reason) == TEXT_OK
+                           ? hcl_parse_either(text, HCL_REPEATS_AGREE, &reason)
+                           : NULL;
+
+    if (json_is_object(settings)) {
+        return settings;
+    }
+    json_decref(settings);
+    (void)errmsg_fail(err, "failed to parse %s: %s", name, reason.text);
+    return NULL;
+}
+
+/* Two clusters on one host can have the same scope, and thus the same default file. A member keeps
+ * either its name or its data directory when it changes. */
+static bool check_owner(struct install *install, const json_t *member)
+{
+    struct errmsg ignored;
+    struct cli_edit edit;
+    json_t *settings = cli_edit_open(&edit, install->file, &ignored) && edit.content.size > 0
+                           ? parse_settings(buffer_slice(&edit.content), install->file, &ignored)
+                           : NULL;
+    const char *data_dir = text_of(settings, "data_dir");
+    const bool own =
+        data_dir[0] == '\0' || strcmp(data_dir, text_of(member, "data_dir")) == 0 ||
+        (strcmp(text_of(settings, "member"), text_of(member, "member")) == 0 &&
+         strcmp(text_of(settings, "prefix"), text_of(member, "prefix")) == 0) ||
+        errmsg_fail(&install->err,
+                    "%s belongs to the member %s of %s. Add -file=" INSTALL_PREFIX
+                    "NAME" INSTALL_SUFFIX " with another name",
+                    install->file, text_of(settings, "member"), text_of(settings, "prefix"));
+
+    json_decref(settings);
+    cli_edit_close(&edit);
+    return own;
+}
+
 /* Finds Patroni, and chooses the fence's file and unit. */
 static bool install_begin(struct install *install, const struct cli_call *call)
 {
@@ -74,6 +114,8 @@ static bool install_begin(struct install *install, const struct cli_call *call)
         (void)snprintf(install->file, sizeof(install->file), INSTALL_PREFIX "%s" INSTALL_SUFFIX,
                        scope);
     }
+    const bool own = named && check_owner(install, member);
+
     json_decref(member);
     struct slice name = slice_from_text(install->file);
 
@@ -83,7 +125,7 @@ static bool install_begin(struct install *install, const struct cli_call *call)
         (void)snprintf(install->unit, sizeof(install->unit), "proconsul-fence@%.*s.service",
                        (int)name.size, name.data);
     }
-    return named;
+    return own;
 }
 
 static bool systemctl(struct install *install, char *verb)
@@ -100,22 +142,6 @@ static bool systemctl(struct install *install, char *verb)
 }
 
 /* --- the fence's file --- */
-
-/* Returns the settings in the text of a fence's file, or NULL with a message in `err`. */
-static json_t *parse_settings(struct slice text, const char *name, struct errmsg *err)
-{
-    struct errmsg reason = {"it is not an object"};
-    json_t *settings = text_read(&text, &reason) == TEXT_OK
-                           ? hcl_parse_either(text, HCL_REPEATS_AGREE, &reason)
-                           : NULL;
-
-    if (json_is_object(settings)) {
-        return settings;
-    }
-    json_decref(settings);
-    (void)errmsg_fail(err, "failed to parse %s: %s", name, reason.text);
-    return NULL;
-}
 
 /* Stores a key in `settings`. `text` is that key, or another member's file. */
 static bool take_key(json_t *settings, struct slice text, const char *name, struct errmsg *err)
@@ -180,15 +206,6 @@ static bool merge_settings(struct install *install, json_t *settings, json_t *de
     const char *name;
     json_t *value;
 
-#define DIFFERS(key) (strcmp(text_of(settings, key), text_of(derived, key)) != 0)
-    if (json_object_size(settings) > 0 && DIFFERS("data_dir") &&
-        (DIFFERS("prefix") || DIFFERS("member"))) {
-        return errmsg_fail(&install->err,
-                           "%s belongs to the member %s of %s. Add -file=" INSTALL_PREFIX
-                           "NAME" INSTALL_SUFFIX " with another name",
-                           install->file, text_of(settings, "member"), text_of(settings, "prefix"));
-    }
-#undef DIFFERS
     json_object_foreach(derived, name, value)
     {
         if (json_is_null(value)) {
@@ -408,6 +425,9 @@ int cli_fence_install(const struct cli_call *call)
 static bool stop_fence(struct install *install)
 {
     if (access(install->file, F_OK) != 0 && errno == ENOENT) {
+        /* Somebody may have deleted only the file, or the unit may not exist either. */
+        (void)(install->unit[0] != '\0' && systemctl(install, "stop") &&
+               systemctl(install, "disable"));
         return true;
     }
     if (install->unit[0] != '\0') {

@@ -57,6 +57,8 @@ class Member:
             mark = getattr(error, "problem_mark", None)
             place = "%s:%d" % (mark.name, mark.line + 1) if mark else path
             raise Refusal("%s is not valid YAML: %s" % (place, getattr(error, "problem", "")))
+        except AttributeError:
+            raise Refusal("Patroni cannot load %s, in which it finds no mapping of settings" % path)
         except Exception as error:
             raise Refusal("Patroni cannot load %s: %s" % (path, error))
         self.scope, self.name = self.require("scope"), self.require("name")
@@ -96,14 +98,21 @@ class Member:
                     "run this command as its user" % (self.listen, self.path)
                 )
 
+    def identity(self) -> Object:
+        parts = [str(self.config.get("namespace", "service") or ""), self.scope]
+        if self.config.get("citus"):
+            parts.append(str(self.config["citus"]["group"]))
+        return {
+            "prefix": re.sub("/+", "/", "/".join(parts)).strip("/"),
+            "member": self.name,
+            "data_dir": os.path.abspath(self.require("postgresql", "data_dir")),
+        }
+
     def settings(self) -> Object:
         """Returns the keys of the fence's file that follow from Patroni's. None removes a key."""
         consul = self.config.get("consul")
         if not isinstance(consul, dict):
             raise Refusal("%s has no section consul, so Patroni does not use Proconsul" % self.path)
-        parts = [str(self.config.get("namespace", "service") or ""), self.scope]
-        if self.config.get("citus"):
-            parts.append(str(self.config["citus"]["group"]))
         if "url" in consul:
             url = urllib.parse.urlparse(consul["url"])
             scheme, host, port = url.scheme, url.hostname, url.port or 8500
@@ -113,9 +122,7 @@ class Member:
         address = ("[%s]:%s" if ":" in host else "%s:%s") % (host, port)
         token = consul.get("token") or os.environ.get("CONSUL_HTTP_TOKEN")
         settings = {
-            "prefix": re.sub("/+", "/", "/".join(parts)).strip("/"),
-            "member": self.name,
-            "data_dir": os.path.abspath(self.require("postgresql", "data_dir")),
+            **self.identity(),
             "listen": self.listen,
             "token": str(token) if token else None,
             "http_addr": "https://" + address if scheme == "https" else address,
@@ -310,7 +317,7 @@ def edit(member: Member, hook: str) -> Object:
 
 def identify(member: Member, _fence_file: str) -> Object:
     member.check_process()
-    return {"scope": member.scope}
+    return {"scope": member.scope, **member.identity()}
 
 
 def plan(member: Member, fence_file: str) -> Object:

@@ -3,6 +3,9 @@ tests/release/test_fence_guide.py does so with the unit."""
 import json
 import os
 import pathlib
+import re
+import sys
+import venv
 
 import pytest
 
@@ -66,6 +69,15 @@ def test_the_hook_comes_and_goes_without_a_restart():
 
 
 @pytest.mark.deep
-def test_the_same_with_a_recent_patroni():
+def test_the_same_with_a_recent_patroni_in_a_virtual_environment(monkeypatch):
     with recent_patroni(), Site(1) as site:
+        directory, runs = pathlib.Path(site.dir, "venv"), pathlib.Path(site.dir, "runs")
+        venv.create(directory, system_site_packages=True, symlinks=True)
+        runs.touch()
+        runs.chmod(0o666)
+        (packages,) = directory.glob("lib/*/site-packages")
+        record = "print(os.getuid(), *sys.argv[:2], file=open(%r, 'a'), flush=True)" % str(runs)
+        (packages / "runs.pth").write_text("import os, sys; %s\n" % record)
+        monkeypatch.setattr(sys, "executable", str(directory / "bin/python"))
         install_and_remove(site)
+        assert "-c plan" in runs.read_text() and not re.search("(?m)^0 ", runs.read_text())

@@ -7,6 +7,7 @@ import os
 import pathlib
 import shlex
 import shutil
+import struct
 import subprocess
 import types
 
@@ -30,6 +31,8 @@ DYNAMIC = {"failsafe_mode": True}
 HEAD = "scope: shop\nname: db1\nrestapi: {listen: '127.0.0.1:8008'}\nconsul: {host: 127.0.0.1}\n"
 SECTION = "postgresql:\n  # the data\n  data_dir: /srv/shop  # an SSD\n"
 PLAIN = HEAD + SECTION
+# The mode 0640, and the user 4711 may read too, in the kernel's format.
+ACL = struct.pack("<I" + "HHi" * 5, 2, 1, 6, -1, 2, 4, 4711, 4, 4, -1, 16, 4, -1, 32, 0, -1)
 
 
 def save(directory, edit):
@@ -206,6 +209,7 @@ def test_the_commands_keep_the_files_owner_mode_and_link():
         if owner:
             shutil.chown(real, group=owner["group"])
         link.symlink_to("real.yml")
+        os.setxattr(real, "system.posix_acl_access", ACL)
         before = real.stat()
 
         def fence(verb, *options, key=KEY):
@@ -228,6 +232,7 @@ def test_the_commands_keep_the_files_owner_mode_and_link():
         process = server.host.start("fence", program, "fence", file, stop_statuses=[0], **owner)
         assert fence("install").startswith("0 Set pre_promote")
         assert "fence hook -delay=20s %s\n" % file in real.read_text() and link.is_symlink()
+        assert os.getxattr(real, "system.posix_acl_access") == ACL
         after = real.stat()
         assert (after.st_uid, after.st_gid, after.st_mode) == (
             before.st_uid,
@@ -235,8 +240,11 @@ def test_the_commands_keep_the_files_owner_mode_and_link():
             before.st_mode,
         )
 
-        real.write_text(real.read_text().replace("db1", "db2").replace("/srv/shop", "/srv/other"))
-        assert "belongs to the member db1 of service/shop" in fence("install")
+        installed = real.read_text()
+        real.write_text(text.replace("db1", "db2").replace("/srv/shop", "/srv/other"))
+        for verb in "install", "remove":
+            assert "belongs to the member db1 of service/shop" in fence(verb)
+        real.write_text(installed)
         server.stop()
         assert "Stop it with SIGTERM" in fence("remove") and "pre_promote" not in real.read_text()
         process.stop()

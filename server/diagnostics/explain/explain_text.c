@@ -74,6 +74,7 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_CONFIG_CHANGED] = "{Key} was changed[, and the cluster was {Status}]",
     [JOURNAL_CONFIG_DELETED] = "{Key} was deleted",
     [JOURNAL_POSTGRES_STOPPED] = "Patroni on {Node} reported in {Key} that PostgreSQL had stopped",
+    [JOURNAL_FENCE_STOPPED] = "The fence of {Status} reported that it had stopped PostgreSQL",
 };
 
 static const char fence_advice[] =

@@ -473,6 +473,8 @@ static void apply_journaled(struct apply *apply, const struct command *command)
     if (command->type == COMMAND_SESSION_DESTROY && recorder.origin.cause == JOURNAL_NO_CAUSE) {
         recorder.origin.cause = JOURNAL_DESTROYED;
     }
+    recorder.by_fence = command->type == COMMAND_TXN &&
+                        txn_is_of_fence(apply->txn, command->txn_ops, &(struct slice){0});
     recorder.origin.index = apply->index;
     journal_recorder_begin(&recorder, apply->txn);
     apply_command(apply, command);

@@ -143,7 +143,7 @@ static bool restore_spares_key(struct scope_proof *proof, struct slice key)
 {
     struct slice present, staged;
 
-    if (restore_is_patroni_key(key)) {
+    if (restore_is_patroni_key(proof->txn, key)) {
         return proof_affords(proof, key.size) && restore_keeps_patroni_key(proof->txn, key);
     }
     return store_find(proof->txn, STORE_KV, key, &present) &&

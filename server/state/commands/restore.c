@@ -281,7 +281,7 @@ static void plan_table(struct restore_plan *plan, struct store_txn *txn,
             cursor_next(&old);
         }
         if (!same || rules->is_plain == NULL || !rules->is_plain(key, staged.value) ||
-            restore_is_patroni_key(key)) {
+            restore_is_patroni_key(txn, key)) {
             buffer_put_string(keys, key);
         }
         plan->record_count++;

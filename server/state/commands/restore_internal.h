@@ -86,7 +86,7 @@ void restore_spare_patroni(struct store_txn *txn, uint64_t index, bool keeps_ses
                            struct buffer keys[STORE_TABLE_COUNT]);
 /* Returns true if restore_spare_patroni must see this KV key even if the backup has the same
  * record. */
-bool restore_is_patroni_key(struct slice key);
+bool restore_is_patroni_key(struct store_txn *txn, struct slice key);
 /* Returns true if `key` belongs to a cluster that the current state knows. restore_spare_patroni
  * then neither changes, creates nor deletes it. */
 bool restore_keeps_patroni_key(struct store_txn *txn, struct slice key);

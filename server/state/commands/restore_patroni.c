@@ -10,6 +10,7 @@
 #include "server/state/commands/restore_internal.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/claim.h"
+#include "server/state/tables/feature_level.h"
 
 /* These sets are kept in STORE_STAGED, under the numbers of tables that no backup transfers. */
 #define KNOWN_CLUSTERS STORE_INDEX
@@ -34,6 +35,15 @@ struct pass {
 };
 
 typedef void (*pass_visit)(struct pass *pass, struct slice key, struct slice value);
+
+/* The fences' keys must not go back in time either. Without the record, a member is promoted as if
+ * the primary had stopped. An old one names another owner, or a shorter delay. */
+static bool key_split(struct store_txn *txn, struct slice key, struct slice *prefix,
+                      struct slice *suffix)
+{
+    return patroni_own_key_split(key, prefix, suffix) ||
+           (patroni_key_split(key, prefix, suffix) && feature_level_get(txn) >= FEATURE_LEVEL_1_4);
+}
 
 static bool is_cluster(struct pass *pass, struct slice prefix)
 {
@@ -102,7 +112,7 @@ static void visit_entry(struct pass *pass, struct slice key, struct slice value)
     struct slice prefix, suffix;
     struct patroni_key status;
 
-    if (!patroni_key_split(key, &prefix, &suffix) || !is_cluster(pass, prefix) ||
+    if (!key_split(pass->txn, key, &prefix, &suffix) || !is_cluster(pass, prefix) ||
         !kv_entry_decode(key, value, &entry)) {
         return;
     }
@@ -154,7 +164,7 @@ static void visit_primary(struct pass *pass, struct slice key, struct slice valu
         spare_node(pass, tie.node);
         spare(pass, key, value);
     } else if ((kind == PRIMARY_RECORD_UNTRUSTED || kind == PRIMARY_RECORD_LOCAL) &&
-               patroni_key_split(slice_from(key.data + 1, key.size - 1), &prefix, &suffix) &&
+               patroni_own_key_split(slice_from(key.data + 1, key.size - 1), &prefix, &suffix) &&
                keeps_locks(pass, prefix)) {
         spare(pass, key, value);
     }
@@ -229,9 +239,9 @@ static void visit_registration(struct pass *pass, struct slice key, struct slice
 
 /* --- passes --- */
 
-bool restore_is_patroni_key(struct slice key)
+bool restore_is_patroni_key(struct store_txn *txn, struct slice key)
 {
-    return patroni_key_split(key, &(struct slice){0}, &(struct slice){0});
+    return key_split(txn, key, &(struct slice){0}, &(struct slice){0});
 }
 
 bool restore_keeps_patroni_key(struct store_txn *txn, struct slice key)
@@ -240,7 +250,7 @@ bool restore_keeps_patroni_key(struct store_txn *txn, struct slice key)
     struct kv_entry entry;
     struct slice prefix, suffix;
 
-    return patroni_key_split(key, &prefix, &suffix) &&
+    return key_split(txn, key, &prefix, &suffix) &&
            kv_find(txn, patroni_key(&name, prefix, PATRONI_INITIALIZE, SLICE_EMPTY), &entry) &&
            patroni_initializes(&entry, &(struct slice){0}) && cluster_is_known(txn, prefix);
 }
@@ -252,7 +262,7 @@ static void pass_collect(struct pass *pass, pass_visit visit, struct slice keys,
 
     pass->staged = staged;
     while (store_ok(pass->txn) && strings_next(&it, &key)) {
-        if (pass->table == STORE_KV && !restore_is_patroni_key(key)) {
+        if (pass->table == STORE_KV && !restore_is_patroni_key(pass->txn, key)) {
             continue;
         }
         const bool found = staged ? restore_staged_find(pass->txn, pass->table, key, &value)

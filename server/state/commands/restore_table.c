@@ -572,6 +572,7 @@ const struct restore_table restore_tables[] = {
     },
     {
         .table = STORE_CLAIM,
+        .level_of = claim_record_level,
         .valid = claim_record_valid,
     },
 };

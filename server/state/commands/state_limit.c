@@ -5,7 +5,7 @@
  * only for writes of up to 2 KiB, and not at all if its member keys alone exceed it. On each
  * node, its sessions may take a quarter of the allowance, and so may its instances. A session
  * may use the reserve for two locks. With site tokens, everything below a scope shares one
- * allowance.
+ * allowance. The transactions of a cluster's fences count as Patroni's writes.
  *
  * If the state is already too large for a new limit, the reserve begins at its current size. */
 
@@ -18,6 +18,7 @@
 #include "kv/kv.h"
 #include "kv/util/macros.h"
 #include "server/state/commands/command_internal.h"
+#include "server/state/patroni/patroni_fence.h"
 #include "server/state/patroni/patroni_read.h"
 
 #define STATE_LIMIT_KEY SLICE_LITERAL("state-limit")
@@ -97,16 +98,18 @@ static struct uuid patroni_first_session(struct store_txn *txn, struct slice pre
 static bool patroni_writes_key(struct store_txn *txn, const struct command *command,
                                struct slice *prefix, struct uuid *session)
 {
-    const struct slice key = command->kv.key;
+    const bool single = command->type == COMMAND_KV;
     struct slice member;
 
     *prefix = SLICE_EMPTY;
-    if (command->kv.verb == COMMAND_KV_LOCK &&
-        (patroni_member_key_next(key, prefix, &member) || patroni_leader_key(key, prefix))) {
+    if (single && command->kv.verb == COMMAND_KV_LOCK &&
+        (patroni_member_key_next(command->kv.key, prefix, &member) ||
+         patroni_leader_key(command->kv.key, prefix))) {
         *session = command->kv.session;
         return true;
     }
-    if (!patroni_plain_key(key, prefix)) {
+    if (single ? !patroni_plain_key(command->kv.key, prefix)
+               : !txn_is_of_fence(txn, command->txn_ops, prefix)) {
         return false;
     }
     *session = patroni_first_session(txn, *prefix);
@@ -161,7 +164,7 @@ static bool serves_patroni(struct store_txn *txn, struct slice bytes, const stru
     if (command_unwrap(bytes).size > STATE_PATRONI_COMMAND_BYTES_MAX) {
         return false;
     }
-    if (command->type == COMMAND_KV) {
+    if (command->type == COMMAND_KV || command->type == COMMAND_TXN) {
         return patroni_writes_key(txn, command, &(struct slice){0}, &(struct uuid){0});
     }
     if (command->type == COMMAND_REGISTER) {
@@ -216,7 +219,8 @@ static void charge_locks(struct store_txn *txn, const struct uuid *id, int64_t *
     }
 }
 
-/* Charges the cluster's keys, including deleted ones. A `small` write pays only for member keys. */
+/* Charges the cluster's keys, including deleted ones. A `small` write pays only for the kind of key
+ * of which it can create any number: member keys, or the fences' reports. */
 static void charge_keys(struct store_txn *txn, const struct command *command, bool small,
                         int64_t *left)
 {
@@ -233,14 +237,16 @@ static void charge_keys(struct store_txn *txn, const struct command *command, bo
     if (session.scope.size > 0 && slice_starts_with(prefix, session.scope)) {
         buffer_append_slice(&start, session.scope);
     } else {
+        const struct slice kind = command->type == COMMAND_TXN ? PATRONI_FENCED : PATRONI_MEMBERS;
+
         buffer_append_slice(&start, prefix);
-        buffer_append_slice(&start, small ? PATRONI_MEMBERS : SLICE_LITERAL("/"));
+        buffer_append_slice(&start, small ? kind : SLICE_LITERAL("/"));
     }
     for (size_t i = 0; i < ARRAY_COUNT(tables); i++) {
         charge_records(txn, tables[i], store_bytes(txn, &start), left);
     }
     buffer_deinit(&start);
-    if (command->kv.verb == COMMAND_KV_LOCK) {
+    if (command->type == COMMAND_KV && command->kv.verb == COMMAND_KV_LOCK) {
         charge_locks(txn, &id, left);
     }
 }
@@ -321,7 +327,7 @@ static bool allowance_fits(struct store_txn *txn, struct slice bytes, const stru
     if (left > STATE_CLUSTER_BYTES_MAX) {
         left = STATE_CLUSTER_BYTES_MAX;
     }
-    if (command->type == COMMAND_KV) {
+    if (command->type == COMMAND_KV || command->type == COMMAND_TXN) {
         charge_keys(txn, command, small, &left);
     } else if (command->type == COMMAND_REGISTER) {
         left /= STATE_NODE_DIVISOR;

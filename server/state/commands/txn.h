@@ -110,6 +110,9 @@ bool txn_error_part(struct reader *it, enum txn_part *part, struct slice *text);
 /* Returns false if the operations are checks of keys, followed by sets and deletes of keys. txn_run
  * then fails only before its first write. Vault's writes have that form. */
 bool txn_may_need_undo(struct slice ops);
+/* Returns true from FEATURE_LEVEL_1_4 on if the operations do only what the fences of one Patroni
+ * cluster do. It then sets `*prefix` to the cluster's prefix, which borrows from `ops`. */
+bool txn_is_of_fence(struct store_txn *txn, struct slice ops, struct slice *prefix);
 /* Runs the operations in order and appends the response to `response`. Each operation sees the
  * effects of the earlier ones. As in Consul, a first pass checks each operation on its own (key
  * present, no lock-delay, well-formed IDs), and nothing runs unless all pass.

@@ -2,6 +2,7 @@
 
 #include "server/state/patroni/patroni_harm.h"
 
+#include "server/state/patroni/patroni_fence.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 
@@ -33,6 +34,9 @@ static const struct harm sync_changed = {"This changes which standbys may replac
 static const struct harm report_changed = {
     "This changes what a member reports. Replication, the checks before a failover and the name of",
     " depend on that."};
+static const struct harm fence_changed = {
+    "This changes a key by which the fences tell whether",
+    " has stopped. A second member may be promoted while it accepts writes."};
 static const struct harm evidence_changed = {
     "This changes a key by which the members decide whether to keep or replace", "."};
 
@@ -59,6 +63,10 @@ static const struct harm *key_harm(const struct harm_change *change)
     }
     if (slice_equal(change->suffix, PATRONI_SYNC)) {
         return &sync_changed;
+    }
+    if (slice_equal(change->suffix, PATRONI_FENCE) ||
+        slice_starts_with(change->suffix, PATRONI_FENCED)) {
+        return &fence_changed;
     }
     return slice_starts_with(change->suffix, PATRONI_MEMBERS) ? &report_changed : &evidence_changed;
 }

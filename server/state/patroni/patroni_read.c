@@ -3,6 +3,7 @@
 #include "server/state/patroni/patroni_read.h"
 
 #include "kv/util/macros.h"
+#include "server/state/patroni/patroni_fence.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_report.h"
 
@@ -31,7 +32,19 @@ bool patroni_plain_key(struct slice key, struct slice *prefix)
     return false;
 }
 
-bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suffix)
+bool patroni_fence_key(struct slice key, struct slice *prefix)
+{
+    const char *slash = memrchr(key.data, '/', key.size);
+
+    *prefix = key;
+    if (slash == NULL || slice_take_suffix(prefix, PATRONI_FENCE)) {
+        return slash != NULL;
+    }
+    prefix->size = (size_t)(slash + 1 - key.data);
+    return prefix->size < key.size && slice_take_suffix(prefix, PATRONI_FENCED);
+}
+
+bool patroni_own_key_split(struct slice key, struct slice *prefix, struct slice *suffix)
 {
     const char *slash = memrchr(key.data, '/', key.size);
 
@@ -43,6 +56,17 @@ bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suf
     const bool member = slice_take_suffix(prefix, PATRONI_MEMBERS) &&
                         !slice_equal(*prefix, SLICE_LITERAL("service"));
     const bool found = member || patroni_plain_key(key, prefix) || patroni_leader_key(key, prefix);
+
+    *suffix = slice_from(key.data + prefix->size, key.size - prefix->size);
+    return found;
+}
+
+bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suffix)
+{
+    if (patroni_own_key_split(key, prefix, suffix)) {
+        return true;
+    }
+    const bool found = patroni_fence_key(key, prefix);
 
     *suffix = slice_from(key.data + prefix->size, key.size - prefix->size);
     return found;

@@ -24,9 +24,13 @@
 /* Returns true if `key` is named like one that Patroni writes without a lock. It then sets
  * `*prefix` to the cluster's prefix. */
 bool patroni_plain_key(struct slice key, struct slice *prefix);
-/* Returns true if `key` is named like one of Patroni's. It then splits the key into the cluster's
- * prefix and the rest, which starts with a slash. Both borrow from `key`. */
+/* The same for the record of the cluster's fences, or a member's report (patroni_fence.h). */
+bool patroni_fence_key(struct slice key, struct slice *prefix);
+/* Returns true if `key` is named like one of Patroni's or of the fences'. It then splits the key
+ * into the cluster's prefix and the rest, which starts with a slash. Both borrow from `key`. */
 bool patroni_key_split(struct slice key, struct slice *prefix, struct slice *suffix);
+/* The same, but without the fences' keys. */
+bool patroni_own_key_split(struct slice key, struct slice *prefix, struct slice *suffix);
 /* Returns true if `entry` is an "initialize" key with a system identifier of PostgreSQL, which
  * identifies a cluster even if no member is running. `*prefix` then borrows from its key. */
 bool patroni_initializes(const struct kv_entry *entry, struct slice *prefix);

@@ -4,6 +4,10 @@
  * PostgreSQL with the same node, address and port, as after a rename. A restore finds stopped
  * clusters by the key "initialize".
  *
+ * Any claim ends when its member's fence confirms the end of the claim's tenure. A report can be
+ * very late, and one about another tenure says nothing about this claim. Whoever may write the
+ * report could also end the claim with a member key.
+ *
  * The table has at most 8192 records, of which a healthy cluster uses two. A cluster with 128
  * records of primaries replaces its own. A full table descends into the fullest directory of
  * keys while that has 128 records, and drops that many there. Clusters that a token nests below
@@ -12,12 +16,14 @@
 #include "server/state/primary/claim.h"
 
 #include "kv/util/macros.h"
+#include "server/state/patroni/patroni_fence.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/claim_record.h"
 #include "server/state/primary/primary_internal.h"
 #include "server/state/tables/feature_level.h"
 
-enum { COMPARED_MEMBERS_MAX = 64 }; /* The addresses of further member keys are not compared. */
+enum { COMPARED_MEMBERS_MAX = 64 };   /* The addresses of further member keys are not compared. */
+enum { FENCE_BYTES_MAX = 64 * 1024 }; /* A larger key of the fences is not read. */
 
 /* --- reading a cluster --- */
 
@@ -103,6 +109,38 @@ static bool cluster_has_lasting_key(const struct cluster *cluster)
 
     return patroni_find(cluster->txn, cluster->prefix, PATRONI_INITIALIZE, SLICE_EMPTY, &entry) ||
            patroni_find(cluster->txn, cluster->prefix, PATRONI_CONFIG, SLICE_EMPTY, &entry);
+}
+
+/* Returns the value of one of the fences' keys, or an empty slice. */
+static struct slice cluster_fence_value(const struct cluster *cluster, struct slice suffix,
+                                        struct slice member)
+{
+    struct kv_entry entry;
+
+    return cluster->level >= FEATURE_LEVEL_1_4 &&
+                   patroni_find(cluster->txn, cluster->prefix, suffix, member, &entry) &&
+                   entry.value.size <= FENCE_BYTES_MAX
+               ? entry.value
+               : SLICE_EMPTY;
+}
+
+/* Returns the member whose fence owns the record, which borrows from `name`, or an empty slice. */
+static struct slice cluster_fence_owner(const struct cluster *cluster, struct patroni_key *name,
+                                        uint64_t *tenure)
+{
+    const struct patroni_fence_record record =
+        patroni_fence_record_parse(cluster_fence_value(cluster, PATRONI_FENCE, SLICE_EMPTY));
+    struct buffer storage = {0};
+    struct slice owner = SLICE_EMPTY;
+
+    if (record.member_escaped.size > 0) {
+        owner = patroni_key(name, patroni_unescape(record.member_escaped, &storage), SLICE_EMPTY,
+                            SLICE_EMPTY);
+    }
+    store_require_memory(cluster->txn, !storage.failed);
+    buffer_deinit(&storage);
+    *tenure = record.tenure;
+    return owner;
 }
 
 /* --- one member --- */
@@ -194,7 +232,8 @@ static bool claim_is_unchanged(const struct claim *old, const struct claim *clai
     if (claim->state == CLAIM_NONE) {
         return true;
     }
-    return slice_equal(claim->node, old->node) && slice_equal(claim->address, old->address);
+    return claim->tenure == old->tenure && slice_equal(claim->node, old->node) &&
+           slice_equal(claim->address, old->address);
 }
 
 /* Stores `claim` in place of `old`, and reports what has become of a former primary. */
@@ -307,6 +346,16 @@ static void member_follow_standby(const struct cluster *cluster,
     }
 }
 
+static void member_follow_tenure(const struct cluster *cluster, struct claim *claim)
+{
+    struct patroni_key name;
+    uint64_t tenure;
+
+    if (slice_equal(cluster_fence_owner(cluster, &name, &tenure), claim->member)) {
+        claim->tenure = tenure;
+    }
+}
+
 /* Brings the claim of `member` in line with the cluster's keys. `member` must not borrow from the
  * store. Returns true if the member holds its member key. */
 static bool member_update(const struct cluster *cluster, struct slice member)
@@ -327,6 +376,10 @@ static bool member_update(const struct cluster *cluster, struct slice member)
     if (running && (begins || ends) && cluster->level >= FEATURE_LEVEL_1_0 &&
         cluster_is_standby(cluster)) {
         member_follow_standby(cluster, &report, &claim, holder);
+    }
+    /* The record may be older than the claim, or than the feature level. */
+    if (claim.state == CLAIM_ACTIVE || ends) {
+        member_follow_tenure(cluster, &claim);
     }
     member_store(cluster, &old, claim, holder);
     return running;
@@ -507,6 +560,56 @@ static void cluster_follow_member(const struct cluster *cluster, struct slice me
     buffer_deinit(&location);
 }
 
+static void cluster_follow_fence(const struct cluster *cluster)
+{
+    struct patroni_key name;
+    uint64_t tenure;
+    const struct slice owner = cluster_fence_owner(cluster, &name, &tenure);
+    struct claim old, claim;
+
+    if (owner.size == 0) {
+        return;
+    }
+    claim = old = member_claim(cluster, owner);
+    claim.tenure = tenure;
+    if (old.state != CLAIM_NONE && old.tenure != tenure) {
+        claim_replace(cluster->txn, old.state, &claim);
+    }
+}
+
+static void cluster_follow_report(const struct cluster *cluster, struct slice member)
+{
+    const struct patroni_fence_report report =
+        patroni_fence_report_parse(cluster_fence_value(cluster, PATRONI_FENCED, member));
+    struct patroni_member running;
+    struct patroni_key key;
+
+    if (report.tenure == 0 || !patroni_fence_end_is_confirmed(report.reason)) {
+        return;
+    }
+    const struct claim old = member_claim(cluster, member);
+    struct claim claim = old;
+
+    if (patroni_fence_end_is_stop(report.reason) &&
+        journal_cluster_exists(cluster->txn, cluster->prefix)) {
+        const bool runs = patroni_member_find(cluster->txn, cluster->prefix, member, &running);
+        struct journal_entry entry = {
+            .kind = JOURNAL_FENCE_STOPPED,
+            .since_ms = report.time_ms,
+            .text = {[JOURNAL_KEY] =
+                         patroni_key(&key, cluster->prefix, PATRONI_LEADER, SLICE_EMPTY),
+                     [JOURNAL_NODE] = runs ? running.node : old.node,
+                     [JOURNAL_STATUS] = member,
+                     [JOURNAL_DETAIL] = slice_from_text(patroni_fence_end_name(report.reason))}};
+
+        journal_see(cluster->txn, &entry);
+    }
+    if (old.tenure == report.tenure) {
+        claim.state = CLAIM_NONE;
+        member_store(cluster, &old, claim, cluster_holder(cluster));
+    }
+}
+
 /* Forgets the claims if `patronictl remove` has deleted the cluster's keys. The ties stay, because
  * a cluster that is still running may have a former primary. */
 static void cluster_follow_removal(const struct cluster *cluster)
@@ -544,6 +647,13 @@ static void follow_key(const struct primary_write *write, struct memo *memo, str
         cluster_follow_leader(&cluster);
     } else if (cluster_take_lasting_key(&cluster) && cluster.prefix.size > 0) {
         cluster_follow_removal(&cluster);
+    } else if (patroni_fence_key(key, &cluster.prefix) && cluster.prefix.size > 0) {
+        member = slice_from(key.data + cluster.prefix.size, key.size - cluster.prefix.size);
+        if (slice_take_prefix(&member, PATRONI_FENCED)) {
+            cluster_follow_report(&cluster, member);
+        } else {
+            cluster_follow_fence(&cluster);
+        }
     }
     cluster.prefix = SLICE_EMPTY;
     while (patroni_member_key_next(key, &cluster.prefix, &member)) {
@@ -557,7 +667,8 @@ static bool key_matters(struct slice key)
 {
     return key.size <= PRIMARY_KEY_BYTES_MAX &&
            (primary_is_member_key(key) || slice_take_suffix(&key, PATRONI_LEADER) ||
-            slice_take_suffix(&key, PATRONI_INITIALIZE) || slice_take_suffix(&key, PATRONI_CONFIG));
+            slice_take_suffix(&key, PATRONI_INITIALIZE) ||
+            slice_take_suffix(&key, PATRONI_CONFIG) || patroni_fence_key(key, &(struct slice){0}));
 }
 
 void claim_follow(const struct primary_write *write, size_t mark)

@@ -5,9 +5,10 @@
  * member key together with its lock, although its PostgreSQL keeps running. Its "claim" outlives
  * both keys, so that operators can be warned (docs/reference/patroni-status.md#former-primaries).
  *
- * The same table records which clusters exist. Claims are derived from Patroni's keys alone, and no
- * lookup depends on them. */
+ * The same table records which clusters exist. Claims are derived from the clusters' keys alone,
+ * and no lookup depends on them. */
 
+#include "kv/util/feature_level.h"
 #include "server/state/primary/primary_write.h"
 
 /* Maximum number of records in STORE_CLAIM. A healthy Patroni cluster has two. */
@@ -45,6 +46,9 @@ struct claim {
     /* When it became CLAIM_FORMER, in Unix milliseconds, or 0 if that is unknown. A former primary
      * that returns without a demotion keeps this time until it takes the lock. */
     uint64_t since_ms;
+    /* The tenure in the fences' record when that last named the member during this claim, or 0. It
+     * needs FEATURE_LEVEL_1_4. */
+    uint64_t tenure;
     bool single; /* CLAIM_CLUSTER: it has had only one member, or an operator has accepted that. */
 };
 
@@ -69,6 +73,8 @@ bool claim_table_is_full(struct store_txn *txn);
 bool claim_decode(struct slice key, struct slice value, struct claim *out);
 /* Returns true if a STORE_CLAIM record from a backup is well-formed. */
 bool claim_record_valid(struct slice key, struct slice value);
+/* Returns the feature level that the value of such a record needs. */
+enum feature_level claim_record_level(struct slice value);
 
 /* --- writing --- */
 

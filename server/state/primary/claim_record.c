@@ -1,6 +1,7 @@
 /* Stores the claims of Patroni members. A record's key is the state, the size and text of the
- * cluster's prefix, and the member's name. Its value is the time, the node and the address. In a
- * cluster's own record, the flag `single` takes the place of the time. */
+ * cluster's prefix, and the member's name. Its value is the time, the node, the address, and the
+ * tenure unless that is 0. In a cluster's own record, the flag `single` takes the place of the
+ * time. */
 
 #include "server/state/primary/claim_record.h"
 
@@ -44,6 +45,9 @@ static void claim_encode(struct buffer *out, const struct claim *claim)
     }
     buffer_put_string(out, journal_cut(claim->node));
     buffer_put_string(out, journal_cut(claim->address));
+    if (claim->tenure != 0) {
+        buffer_put_u64(out, claim->tenure);
+    }
 }
 
 bool claim_decode(struct slice key, struct slice value, struct claim *out)
@@ -59,6 +63,7 @@ bool claim_decode(struct slice key, struct slice value, struct claim *out)
     out->single = out->state == CLAIM_CLUSTER && out->since_ms != 0;
     out->node = reader_string(&it);
     out->address = reader_string(&it);
+    out->tenure = reader_done(&it) ? 0 : reader_u64(&it);
     return reader_done(&name) && reader_done(&it) && out->prefix.size > 0 &&
            out->prefix.size + PATRONI_MEMBERS.size + out->member.size <= PRIMARY_KEY_BYTES_MAX &&
            out->state >= CLAIM_SILENT && out->state <= CLAIM_FORMER &&
@@ -69,6 +74,16 @@ bool claim_decode(struct slice key, struct slice value, struct claim *out)
 bool claim_record_valid(struct slice key, struct slice value)
 {
     return claim_decode(key, value, &(struct claim){0});
+}
+
+enum feature_level claim_record_level(struct slice value)
+{
+    struct reader it = reader_from(value);
+
+    (void)reader_u64(&it);
+    (void)reader_string(&it);
+    (void)reader_string(&it);
+    return !it.failed && it.at < it.end ? FEATURE_LEVEL_1_4 : FEATURE_LEVEL_MIN;
 }
 
 void claim_scan_begin(struct primary_scan *scan, struct store_txn *txn, enum claim_state state,

@@ -84,12 +84,15 @@ enum journal_kind {
     /* A primary has stepped down while its cluster was configured as a standby cluster (claim.h).
      * This needs FEATURE_LEVEL_1_0. */
     JOURNAL_CLUSTER_DEMOTED,
-    /* The remaining kinds have no level, so a server may store them without knowing them. They must
+    /* The next four kinds have no level, so a server may store them without knowing them. They must
      * therefore have the lowest rank, and come from the proposing server (command_events.h). */
     JOURNAL_HOLDER_DEMOTED,
     JOURNAL_CONFIG_CHANGED,
     JOURNAL_CONFIG_DELETED,
     JOURNAL_POSTGRES_STOPPED, /* A member's key has changed from running to stopped. */
+    /* A fence has reported that it stopped the member in Status, for the reason in Detail. This
+     * needs FEATURE_LEVEL_1_4. since_ms is the time of the stop, by the member's clock. */
+    JOURNAL_FENCE_STOPPED,
     JOURNAL_KINDS
 };
 
@@ -172,7 +175,7 @@ struct slice journal_cut(struct slice text);
  * runs out. */
 void journal_encode(struct buffer *out, const struct journal_entry *entry);
 /* Like journal_encode, for an effect of the command that has this origin. The entry gets the
- * origin's times instead of its own. */
+ * origin's times instead of its own, except for the time of a fence's stop. */
 void journal_encode_effect(struct buffer *out, const struct journal_entry *entry,
                            const struct journal_entry *origin);
 /* Decodes the output of journal_encode, and sets the ID to 0. `out` borrows from `bytes`. Returns
@@ -311,6 +314,7 @@ struct journal_recorder {
      * describe an event of their own and are also stored as the command's first entry. */
     struct journal_entry origin;
     bool compared; /* True if the command is a compare-and-set delete (?cas). */
+    bool by_fence; /* True if it is a transaction of a fence. */
     /* The remaining fields are private. */
     struct buffer entries;
     size_t count;
@@ -321,7 +325,7 @@ struct journal_recorder {
 
 /* Starts collecting journal entries for the changes made in `txn`, until journal_recorder_end. To
  * do so, it installs the recorder as the transaction's journal hook. The caller must have set
- * `origin` and `compared`, and zeroed the other fields. */
+ * `origin`, `compared` and `by_fence`, and zeroed the other fields. */
 void journal_recorder_begin(struct journal_recorder *recorder, struct store_txn *txn);
 /* Stores the collected entries, removes the hook and frees the recorder's memory. Pass false for
  * `happened` if the command had no effect. Only the entries about refused lock attempts are then

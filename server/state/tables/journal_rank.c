@@ -61,6 +61,7 @@ enum journal_rank journal_rank_of(struct store_txn *txn, const struct journal_en
     case JOURNAL_PROBLEM_BEGAN:
     case JOURNAL_PROBLEM_ENDED:
     case JOURNAL_CLUSTER_DEMOTED:
+    case JOURNAL_FENCE_STOPPED:
         return JOURNAL_RANK_INCIDENT;
     case JOURNAL_CHECK_CHANGED:
     case JOURNAL_SERVICE_REGISTERED:

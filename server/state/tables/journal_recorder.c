@@ -126,6 +126,9 @@ static enum journal_cause deletion_cause(struct store_txn *txn, struct slice key
 {
     const struct journal_recorder *recorder = recorder_of(txn);
 
+    if (recorder->by_fence && patroni_leader_key(key, &(struct slice){0})) {
+        return JOURNAL_EARLY_FAILOVER;
+    }
     if (!recorder->compared) {
         return JOURNAL_DELETED;
     }
@@ -206,7 +209,9 @@ static void recorder_on_event(struct store_txn *txn, enum journal_hook_event eve
         }
         entry.cause = event == JOURNAL_HOOK_DELETED ? deletion_cause(txn, name, session.node)
                                                     : JOURNAL_NO_CAUSE;
-        entry.kind = entry.cause == JOURNAL_DELETED ? JOURNAL_LOCK_LOST : JOURNAL_LOCK_RELEASED;
+        entry.kind = entry.cause == JOURNAL_DELETED || entry.cause == JOURNAL_EARLY_FAILOVER
+                         ? JOURNAL_LOCK_LOST
+                         : JOURNAL_LOCK_RELEASED;
         break;
     case JOURNAL_HOOK_REFUSED:
     case JOURNAL_HOOK_DELAYED:

@@ -14,6 +14,7 @@ from harness.topics.patroni_records import MemberRecords, healthy, wait_ties
 pytestmark = pytest.mark.default
 
 KEYS = "leader initialize sync status failover history failsafe optime/leader members/pg2".split()
+KEYS += ["fence", "fenced/pg2"]
 UNCHECKED = "Warning: cannot check whether this harms a running Patroni cluster: "
 NUMBERS = itertools.count()
 

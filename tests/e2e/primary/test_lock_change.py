@@ -1,5 +1,6 @@
 """Tests what three servers and three client agents do while a leader lock changes hands, and what
 they tell the fences. The tests write what Patroni and the fences write."""
+import base64
 import concurrent.futures
 import json
 import time
@@ -67,13 +68,16 @@ class Patroni:
     def configure(self, config):
         self.server.put(self.prefix + "config", json.dumps(config))
 
-    def status(self):
+    def summary(self):
         [cluster] = [
             one
             for one in self.server.get_json("/v1/operator/patroni")
             if one["LeaderKey"] == self.prefix + "leader"
         ]
-        return cluster["EarlyFailover"]
+        return cluster
+
+    def status(self):
+        return self.summary()["EarlyFailover"]
 
     def state(self):
         """Returns "armed", or the reason why the rule is not."""
@@ -146,6 +150,51 @@ def test_the_status_says_whether_the_fences_use_the_short_delay(cluster):
         assert pg.state() == state, change
     pg.server.call("DELETE", "/v1/kv/" + pg.prefix + "leader")
     pg.expect("no-primary").die()
+
+
+def test_a_lock_that_a_fence_has_ended_passes_on_with_the_name(cluster):
+    """The old primary's session and member key outlast its lock."""
+    pg, name = Patroni(cluster, "ended").claim(), "primary.ended.service.consul"
+    server, old, new = pg.server, *pg.agents[:2]
+    let_anyone_read_the_catalog(server)
+    wait_for("the name", lambda: server.addresses(name) == [old.address], 60)
+
+    def operation(verb, key, value=None):
+        fields = {"Verb": verb, "Key": pg.prefix + key}
+        if value is not None:
+            fields["Value"] = base64.b64encode(json.dumps(value).encode()).decode()
+        elif verb == "check-index":
+            fields["Index"] = server.get_json("/v1/kv/" + pg.prefix + key)[0]["ModifyIndex"]
+        return {"KV": fields}
+
+    def write(agent, *operations):
+        agent.call("PUT", "/v1/txn", [operation(*one) for one in operations], headers=FENCE)
+
+    def journal():
+        return server.get_json("/v1/operator/journal?key=%sleader" % pg.prefix)
+
+    record, before = json.loads(server.request("GET", "/v1/kv/service/ended/fence?raw")[2]), journal()
+    write(old, ("check-index", "leader"), ("set", "fence", record | {"stamp": 2}))
+    assert journal() == before
+
+    write(new, ("check-index", "fence"), ("check-index", "config"), ("delete", "leader"))
+    [lost] = [entry for entry in journal() if entry["Kind"] == "lock-lost"]
+    assert (lost["Cause"], lost["Node"], lost["Agent"]) == ("early-failover", old.name, new.name)
+    pg.sessions[1] = pg.join(1, "primary")
+    pg.lead(1)
+    pg.claim(member="m1", tenure=8)
+    for agent in (server, old, new):
+        wait_for("the name", lambda agent=agent: agent.addresses(name) == [new.address], 60)
+    assert old.address not in server.addresses("replica.ended.service.consul")
+
+    server.call("PUT", "/v1/session/destroy/" + pg.sessions[0])
+    assert [former["Member"] for former in pg.summary()["FormerPrimaries"]] == ["m0"]
+    write(old, ("set", "fenced/m0", {"tenure": 7, "reason": "lease", "time_ms": 1700000000000}))
+    assert not pg.summary().get("FormerPrimaries")
+    [stop] = [entry for entry in journal() if entry["Kind"] == "fence-stopped"]
+    assert (stop["Status"], stop["Detail"], stop["Node"]) == ("m0", "lease", old.name)
+    assert stop["Since"].startswith("2023-11-14T22:13:20")
+    pg.die()
 
 
 def test_a_replica_outside_the_sync_key_learns_of_the_next_primary_at_once(cluster):

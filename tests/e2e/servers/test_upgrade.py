@@ -3,9 +3,11 @@ release in one cluster. The tests that take `release` show what docs/reference/s
 for every release in tests/stability/releases. Those that need a program with a lower level use
 former()."""
 import functools
+import json
 import pathlib
 import re
 import shutil
+import time
 import uuid
 
 import dns.exception
@@ -13,6 +15,7 @@ import pytest
 
 from harness import BINARY, SERVER_PORT, Site, wait_for
 from harness.acl import grant, status
+from harness.topics.patroni_api import Port
 from harness.topics.patroni_records import MemberRecords, clusters, healthy
 from harness.topics.raft import take_snapshot
 from harness.topics.releases import (
@@ -22,6 +25,7 @@ from harness.topics.releases import (
     data_format,
     each_release,
     former,
+    program_of,
     recent_log,
     refusal,
     restart,
@@ -533,6 +537,65 @@ def test_servers_that_rebuild_in_different_ways_have_the_same_hash():
         flip_in_memory(last)
         wait_for("the repair", lambda: "snapshot installed" in recent_log(last), 60)
         assert not re.search("differ|malformed", first.log() + second.log())
+
+
+def test_early_failover_of_version_1_3_ends_under_a_later_leader_and_its_ban_holds():
+    old_program = program_of("1.3.0")
+    config = {"synchronous_mode": True, "proconsul": {"early_failover": 3}}
+    rows = {"replication": [{"application_name": "b", "sync_state": "sync"}]}
+
+    def expect(server, state):
+        wait_for(state, lambda: clusters(server)[key]["EarlyFailover"]["State"] == state, 60)
+
+    def lead(server):
+        wait_for("the leadership", lambda: hand_over_to(cluster, server), 60)
+
+    def probes_end():
+        seen = postgres.connections + api.connections
+        time.sleep(2)  # Each prober connects once a second.
+        return postgres.connections + api.connections == seen
+
+    with Site(3, CALM, binary=old_program) as cluster:
+        new, old, other = cluster.servers
+        agents, key = [cluster.start_agent(), cluster.start_agent()], "service/pg/leader"
+        postgres, api = Port(agents[0].address), Port(agents[0].address, lambda _: (200, rows))
+        for agent, name, role in zip(agents, "ab", ("primary", "replica")):
+            session = agent.create_session(Name="pg-" + name, TTL="600s", Checks=[])
+            service = {"Name": "pg", "ID": "pg/" + name, "Tags": [role], "Port": postgres.number}
+            agent.call("PUT", "/v1/agent/service/register", service | {"Address": agent.address})
+            member = {"role": role, "state": "running", "version": "4.0.6"}
+            member["conn_url"] = "postgres://%s:%d/db" % (agent.address, postgres.number)
+            member["api_url"] = "http://%s:%d/patroni" % (agent.address, api.number)
+            assert agent.put("service/pg/members/" + name, json.dumps(member), "?acquire=" + session)
+            assert role == "replica" or agent.put(key, name, "?acquire=" + session)
+        old.put("service/pg/sync", '{"leader":"a","sync_standby":"b"}')
+        old.put("service/pg/config", json.dumps(config))
+        expect(old, "armed")
+
+        restart(new, BINARY, allow_early_failover=False)
+        lead(old)
+        expect(old, "forbidden")
+        expect(new, "forbidden")
+        restart(new, BINARY)
+        expect(old, "armed")
+        expect(new, "not-fenced")
+
+        lead(new)
+        wait_for("the probes to end", probes_end, 60)
+        expect(new, "not-fenced")
+        restart(other, old_program, allow_early_failover=False)
+        expect(new, "forbidden")
+        restart(other, old_program)
+        expect(new, "not-fenced")
+
+        # A leader of version 1.3 that returns has no evidence about a primary that has since died.
+        postgres.close()
+        api.close()
+        lead(old)
+        expect(old, "unreached")
+        restart(new, old_program)
+        assert old.get_json("/v1/kv/" + key)
+        cluster.wait_equal()
 
 
 def test_a_backup_with_ties_can_be_restored_beside_an_older_server():

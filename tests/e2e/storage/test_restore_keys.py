@@ -39,7 +39,7 @@ def test_known_clusters_keep_their_records_while_other_keys_go_back(server, opti
     node_id = str(uuid.uuid4())
     old.write("catalog/register", Node="renamed", ID=node_id, Address="10.0.0.3")
     others = ["app/initialize", "app/config", "service/pg/notes", "service/pg2/sync"]
-    for key in others + ["service/pg/config", "service/pg/sync", "service/pg/failover"]:
+    for key in others + ["service/pg/" + name for name in "config sync failover fence fenced/b".split()]:
         server.put(key, "1")
     server.put("service/pg/initialize", SYSTEM_ID)
     snapshot(server, "save", *options)
@@ -53,7 +53,8 @@ def test_known_clusters_keep_their_records_while_other_keys_go_back(server, opti
     MemberRecords(server, "citus", 4, "primary", namespace="other", group=1).lead()
     server.put("other/citus/1/initialize", SYSTEM_ID)
     server.request("DELETE", "/v1/kv/service/pg/failover")
-    for key in others + ["service/pg/config", "service/pg/sync"]:
+    server.request("DELETE", "/v1/kv/service/pg/fenced/b")
+    for key in others + ["service/pg/" + name for name in ("config", "sync", "fence", "fenced/a")]:
         server.put(key, "2")
 
     def state():
@@ -79,6 +80,8 @@ def test_a_cluster_that_only_the_backup_has_is_paused_and_has_no_primary(server)
         server.put(primary.prefix + "/initialize", SYSTEM_ID)
         for name in ("config", "sync", "failover", "failsafe", "history", "optime/leader"):
             server.put(primary.prefix + "/" + name, config)
+        for name in ("fence", "fenced/a"):
+            server.put(primary.prefix + "/" + name, "{}")
     with Site(1) as cluster:
         new = cluster.servers[0]
         wait_ties(new)

@@ -148,6 +148,16 @@ static bool patroni_joins(struct machine *machine, size_t session, const char *n
            write_key(machine, COMMAND_KV_LOCK, text(key), filler(300), session);
 }
 
+/* Writes a key in a transaction that also checks that `record` is missing. */
+static bool fence_writes(struct machine *machine, const char *record, struct slice key)
+{
+    const struct txn_op ops[] = {
+        {.kind = TXN_KV, .verb = TXN_CHECK_NOT_EXISTS, .key = text(record)},
+        {.kind = TXN_KV, .verb = TXN_SET, .key = key, .value = filler(300)}};
+
+    return run_txn(machine, ops, 2, 1);
+}
+
 static void patroni_fails_over_after_others_have_filled_the_state(void **state)
 {
     struct catalog_check noisy = passing;
@@ -175,6 +185,11 @@ static void patroni_fails_over_after_others_have_filled_the_state(void **state)
     assert_true(put(&machine, text("service/pg/sync"), 1000));
     assert_true(put(&machine, text("service/pg/history"), 5000));
     assert_true(add_service(&machine, "pg/b", 10, 0));
+    assert_false(fence_writes(&machine, "other/fence", text("other/fence")));
+    assert_false(fence_writes(&machine, "service/pg/fence", text("service/pg/other")));
+    assert_false(fence_writes(&machine, "service/pg/fence", text("service/pg/1/fence")));
+    assert_true(fence_writes(&machine, "service/pg/fence", text("service/pg/fenced/a")));
+    assert_true(fence_writes(&machine, "service/pg/fence", text("service/pg/fence")));
     /* The reserve ends at the limit. */
     assert_false(put(&machine, text("service/pg/status"), SMALL_LIMIT / 16 - 1000));
     machine_close(&machine);
@@ -337,6 +352,23 @@ static void one_cluster_cannot_use_up_the_reserve(void **state)
     assert_true(write_key(&machine, COMMAND_KV_LOCK, text("service/pg/leader"), text("a"), 1));
     assert_true(put(&machine, text("service/pg/sync"), 1000));
     assert_false(put(&machine, text("service/pg/status"), 5000));
+    machine_close(&machine);
+}
+
+static void the_reports_of_fences_cannot_use_up_the_reserve(void **state)
+{
+    struct machine machine;
+    size_t count = 0;
+
+    (void)state;
+    open_full(&machine);
+    assert_true(patroni_joins(&machine, 1, "pg-a", "service/pg/members/a"));
+    while (fence_writes(&machine, "service/pg/fence", numbered("service/pg/fenced/", count))) {
+        count++;
+    }
+    assert_true(count > 20);
+    assert_true(patroni_joins(&machine, 2, "pg-b", "service/pg/members/b"));
+    assert_true(put(&machine, text("service/pg/sync"), 1000));
     machine_close(&machine);
 }
 
@@ -698,6 +730,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_limit_below_the_size_leaves_a_reserve),
         cmocka_unit_test(the_first_limit_counts_the_existing_records),
         cmocka_unit_test(one_cluster_cannot_use_up_the_reserve),
+        cmocka_unit_test(the_reports_of_fences_cannot_use_up_the_reserve),
         cmocka_unit_test(no_kind_of_record_lets_a_scope_use_up_the_reserve),
         cmocka_unit_test(a_token_can_be_revoked_when_no_other_fits),
         cmocka_unit_test(a_restore_counts_apart_from_a_full_state),

@@ -14,6 +14,7 @@
  * level. */
 #define PAIR "join a; lead a; say a primary running; join b; "
 #define FAILOVER PAIR "expire a; lead b; say b primary running; "
+#define FENCED PAIR "own a 5; expire a; lead b; own b 6; say b primary running; "
 /* The step "on" chooses the node and the address for the following steps. */
 #define LEADING_A "on n h:1; join a; lead a; say a primary running; put config {}; "
 #define REPLACED_A LEADING_A "expire a; on m i:1; join b; lead b; "
@@ -25,7 +26,7 @@ struct claim_case {
      * for a silent one. The cluster's record is '2' if it has had two members, and otherwise '1'.
      */
     const char *claims;
-    const char *journal; /* The entries about former primaries and pauses. */
+    const char *journal; /* The entries about former primaries, stops and pauses. */
 };
 
 static const struct claim_case cases[] = {
@@ -64,6 +65,31 @@ static const struct claim_case cases[] = {
      "silent dismissed "},
     {"a major upgrade", FAILOVER "put initialize 1; put config {}; del initialize", "2bA",
      "silent "},
+    {"stopped by its fence", FENCED "report a 5 succeeded", "2b", "silent succeeded demoted "},
+    {"stopped before the failover", PAIR "own a 5; report a 5 lease; expire a; lead b", "2b",
+     "lease "},
+    {"stopped while the lock is free", PAIR "own a 5; expire a; report a 5 abandoned; lead b", "2b",
+     "abandoned "},
+    {"stopped after its lock has ended early",
+     PAIR "own a 5; del leader; lead b; own b 6; report a 5 lease; expire a", "2b", "lease "},
+    {"its fence has seen a demotion", FENCED "report a 5 demoted", "2b", "silent demoted "},
+    {"its fence has withdrawn", FENCED "report a 5 withdrawn", "2bA", "silent "},
+    {"a repeated report", FENCED "report a 5 lease; report a 5 lease", "2b",
+     "silent lease demoted "},
+    {"a malformed report", FENCED "put fenced/a {", "2bA", "silent "},
+    {"another member's report", FENCED "report b 5 lease", "2bA", "silent lease "},
+    {"a report of an earlier tenure", PAIR "own a 4; own a 5; expire a; lead b; report a 4 lease",
+     "2bA", "silent lease "},
+    {"a report from before it led without a fence",
+     FENCED "join a; del leader; lead a; expire a; lead b; report a 5 demoted", "2bA",
+     "silent demoted silent "},
+    {"promoted again after the stop",
+     PAIR "own a 5; del fence; report a 5 lease; say a replica running; expire a; lead b", "2bA",
+     "lease silent "},
+    {"stopped at the old level", "level 10; " FENCED "report a 5 lease", "2bA", "silent "},
+    {"fenced before the upgrade",
+     "level 10; " PAIR "own a 5; upgrade; expire a; lead b; own b 6; report a 5 lease", "2b",
+     "silent lease demoted "},
     {"stopped during a pause", PAIR "put config {\"pause\":true}; expire b", "2a",
      "paused paused "},
     {"malformed JSON is no pause", PAIR "put config {\"pause\":true; expire b", "2a", ""},
@@ -170,6 +196,17 @@ static void run_step(struct run *run, const char *step)
         run_kv(run, COMMAND_KV_LOCK, key, value, &id);
     } else if (strcmp(verb, "lead") == 0) {
         run_kv(run, COMMAND_KV_LOCK, "leader", name, &id);
+    } else if (strcmp(verb, "own") == 0) {
+        (void)snprintf(value, sizeof(value),
+                       "{\"member\":\"%s\",\"tenure\":%s,\"stamp\":1,\"delay_ms\":3000,\"early\":"
+                       "true,\"listed\":[],\"silent\":[]}",
+                       name, first);
+        run_kv(run, COMMAND_KV_SET, "fence", value, NULL);
+    } else if (strcmp(verb, "report") == 0) {
+        (void)snprintf(key, sizeof(key), "fenced/%s", name);
+        (void)snprintf(value, sizeof(value), "{\"tenure\":%s,\"reason\":\"%s\",\"time_ms\":7}",
+                       first, second);
+        run_kv(run, COMMAND_KV_SET, key, value, NULL);
     } else if (strcmp(verb, "on") == 0) {
         run_move(run, name, first);
     } else if (strcmp(verb, "upgrade") == 0) {
@@ -246,6 +283,10 @@ static void describe_journal(struct run *run, struct buffer *out)
     while (journal_scan_next(&scan, &entry)) {
         if (journal_is_of_former(entry.kind)) {
             buffer_printf(out, "%s ", strrchr(journal_kind_names[entry.kind], '-') + 1);
+        } else if (entry.kind == JOURNAL_FENCE_STOPPED) {
+            assert_int_equal(entry.since_ms, 7);
+            buffer_append_slice(out, entry.text[JOURNAL_DETAIL]);
+            buffer_append_char(out, ' ');
         } else if (slice_equal(entry.text[JOURNAL_STATUS], JOURNAL_PAUSED)) {
             buffer_append_text(out, "paused ");
         }

@@ -173,7 +173,10 @@ def test_a_lock_that_a_fence_has_ended_passes_on_with_the_name(cluster):
     def journal():
         return server.get_json("/v1/operator/journal?key=%sleader" % pg.prefix)
 
-    record, before = json.loads(server.request("GET", "/v1/kv/service/ended/fence?raw")[2]), journal()
+    record, before = (
+        json.loads(server.request("GET", "/v1/kv/service/ended/fence?raw")[2]),
+        journal(),
+    )
     write(old, ("check-index", "leader"), ("set", "fence", record | {"stamp": 2}))
     assert journal() == before
 

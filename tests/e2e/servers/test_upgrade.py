@@ -566,7 +566,9 @@ def test_early_failover_of_version_1_3_ends_under_a_later_leader_and_its_ban_hol
             member = {"role": role, "state": "running", "version": "4.0.6"}
             member["conn_url"] = "postgres://%s:%d/db" % (agent.address, postgres.number)
             member["api_url"] = "http://%s:%d/patroni" % (agent.address, api.number)
-            assert agent.put("service/pg/members/" + name, json.dumps(member), "?acquire=" + session)
+            assert agent.put(
+                "service/pg/members/" + name, json.dumps(member), "?acquire=" + session
+            )
             assert role == "replica" or agent.put(key, name, "?acquire=" + session)
         old.put("service/pg/sync", '{"leader":"a","sync_standby":"b"}')
         old.put("service/pg/config", json.dumps(config))

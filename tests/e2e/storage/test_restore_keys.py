@@ -39,7 +39,9 @@ def test_known_clusters_keep_their_records_while_other_keys_go_back(server, opti
     node_id = str(uuid.uuid4())
     old.write("catalog/register", Node="renamed", ID=node_id, Address="10.0.0.3")
     others = ["app/initialize", "app/config", "service/pg/notes", "service/pg2/sync"]
-    for key in others + ["service/pg/" + name for name in "config sync failover fence fenced/b".split()]:
+    for key in others + [
+        "service/pg/" + name for name in "config sync failover fence fenced/b".split()
+    ]:
         server.put(key, "1")
     server.put("service/pg/initialize", SYSTEM_ID)
     snapshot(server, "save", *options)

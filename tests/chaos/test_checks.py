@@ -1,5 +1,6 @@
 """Gives the checker histories with and without each fault that it must find."""
 import datetime
+import json
 import pathlib
 import xml.etree.ElementTree
 
@@ -996,6 +997,8 @@ def test_the_site_has_the_generated_settings(tmp_path):
     assert (tmp_path / "site/dnsmasq.conf").read_text().endswith(DNSMASQ)
     assert yaml.safe_load((tmp_path / "site/recommended-dcs.yml").read_text()) == RECOMMENDED
     assert yaml.safe_load(blocks("how-to/patroni-settings.md")["recommended"]) == RECOMMENDED
+    dynamic = json.loads((tmp_path / "site/dynamic-db.json").read_text())
+    assert dynamic["proconsul"] == {"early_failover": GENERATED_DELAY}
     settings = "".join("%s = %s\n" % setting for setting in PGBOUNCER.items())
     assert settings in (tmp_path / "site/hosts/a/pgbouncer.ini").read_text()
     assert settings in pathlib.Path(ROOT, "docs/how-to/dns-forwarding.md").read_text()

@@ -117,3 +117,15 @@ def test_the_package_can_be_removed_once_the_hook_is_erased(tmp_path, own):
     assert check().returncode == 0
     settings = yaml.safe_load((patroni / "config-shop.yml").read_text())
     assert settings["postgresql"].get("pre_promote", "") == own
+
+
+@pytest.mark.parametrize("own", ["", "own", "own 'a: b'"])
+@pytest.mark.parametrize("dump", [json.dumps, lambda value: yaml.safe_dump(value, width=999)])
+def test_the_hook_of_fence_install_is_erased_too(tmp_path, own, dump):
+    hook = "proconsul fence hook -delay=37s /etc/patroni/fence-shop.conf"
+    hook = """sh -c '"$@" && exec %s' sh %s""" % (hook, own) if own else hook
+    path = tmp_path / "etc/patroni/config.yml"
+    create(tmp_path, "etc/patroni/config.yml")
+    path.write_text(dump({"postgresql": {"pre_promote": hook, "listen": "*"}}))
+    erase(tmp_path)
+    assert yaml.safe_load(path.read_text())["postgresql"].get("pre_promote", "") == own

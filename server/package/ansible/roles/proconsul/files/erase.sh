@@ -55,7 +55,8 @@ has_roots_path() {
 ours='site:patroni:\|proconsul fence hook '
 without_ours="s/site:patroni:[^\"' ,}]*//g
     /^ *pre_promote: *[\"']\?proconsul fence hook /d
-    s/sh -c '[^']* && exec proconsul fence hook [^']*' sh //"
+    s/\\(\"pre_promote\": *\"\\)proconsul fence hook [^\"]*/\\1/
+    s/sh -c ''\\?[^']* && exec proconsul fence hook [^']*''\\? sh //"
 newline='
 '
 find -L /etc/patroni "$@" -path "*$newline*" -prune -o -type f -print 2>/dev/null | while IFS= read -r file; do

@@ -42,6 +42,27 @@ def test_deploy_a_site(site):
     )
 
 
+def test_remove_and_add_the_fence(site):
+    description = site.app.directory / "site/description.hcl"
+    fenced, line = description.read_text(), guide("upgrade-cluster", "fence.hcl")
+
+    def follow(text, block):
+        description.write_text(text)
+        site.app.run("proconsul site generate")
+        for host in sorted(site.of("db"), key=lambda host: host is not primary):
+            shutil.rmtree(host.directory / "files")
+            shutil.copytree(site.files(host), host.directory / "files")
+            host.run("cd files\n" + guide("upgrade-cluster", block))
+
+    with site.writing(pooled=False) as primary:
+        site.wait_fenced()
+        follow(fenced.replace(line, "fence = false\n"), "remove-fence")
+        assert site.app.attempt("proconsul kv get service/patroni/fence").returncode != 0
+        assert not primary.run("grep -rl fence /etc/patroni || true")
+        follow(fenced, "add-fence")
+        site.wait_fenced()
+
+
 def test_prometheus_reads_all_servers_with_the_generated_file(site):
     shutil.copy(ROOT + "/docs/how-to/alerts.yml", site.app.directory / "site")
     site.app.run(

@@ -201,14 +201,6 @@ void session_timers_renewed(struct session_timers *timers, const struct uuid *id
     }
 }
 
-struct session_renewal *session_timers_last_renewal(struct session_timers *timers,
-                                                    const struct uuid *id)
-{
-    const struct session_timer *timer = session_timers_find(timers, id);
-
-    return timer == NULL ? NULL : timer->renewal;
-}
-
 const struct session_timer *session_timers_at(const struct session_timers *timers, size_t position)
 {
     assert(position < timers->count);

@@ -69,10 +69,6 @@ struct session_renewal {
  * timer. If memory runs out, the timer is left without a renewal record. */
 void session_timers_renewed(struct session_timers *timers, const struct uuid *id, uint64_t now_ms,
                             uint64_t index, struct slice sender);
-/* Returns the session's renewal record, or NULL if it has none. The record is valid until the
- * session's timer is renewed or removed. */
-struct session_renewal *session_timers_last_renewal(struct session_timers *timers,
-                                                    const struct uuid *id);
 
 /* Returns when the next timer expires, or UINT64_MAX if there are no timers. */
 uint64_t session_timers_next_ms(const struct session_timers *timers);

@@ -3,7 +3,6 @@ they tell the fences. The tests write what Patroni and the fences write."""
 import base64
 import concurrent.futures
 import json
-import time
 
 import pytest
 
@@ -191,7 +190,7 @@ def test_a_lock_that_a_fence_has_ended_passes_on_with_the_name(cluster):
     assert old.address not in server.addresses("replica.ended.service.consul")
 
     server.call("PUT", "/v1/session/destroy/" + pg.sessions[0])
-    assert [former["Member"] for former in pg.summary()["FormerPrimaries"]] == ["m0"]
+    assert [former["Name"] for former in pg.summary()["FormerPrimaries"]] == ["m0"]
     write(old, ("set", "fenced/m0", {"tenure": 7, "reason": "lease", "time_ms": 1700000000000}))
     assert not pg.summary().get("FormerPrimaries")
     [stop] = [entry for entry in journal() if entry["Kind"] == "fence-stopped"]

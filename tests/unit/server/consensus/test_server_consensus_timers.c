@@ -165,7 +165,7 @@ static void transfers_keep_the_timer_and_the_last_renewal(void **state)
         cluster_wait(cluster, all_have_the_log);
     }
     const struct session_renewal *last =
-        session_timers_last_renewal(leader(cluster)->sessions.timers, &session_id);
+        session_timers_find(leader(cluster)->sessions.timers, &session_id)->renewal;
 
     assert_non_null(last);
     assert_int_equal(last->index, 7);

@@ -452,10 +452,16 @@ static void explain_add_restart(const struct explain *explain, struct explain_ca
 /* Finds the entries before and after the end of a cluster's leader lock. */
 static void explain_follow(const struct explain *explain, struct explain_case *found)
 {
+    const struct slice member = explain_member(&found->entry, &(struct slice){0});
+
     found->next_end_id = UINT64_MAX;
     for (size_t i = 0; i < explain->count && found->next_end_id == UINT64_MAX; i++) {
         const struct journal_entry next = explain_get(explain, explain->events[i].id);
 
+        if (next.kind == JOURNAL_FENCE_STOPPED && found->acquired.id == 0 &&
+            slice_equal(next.text[JOURNAL_STATUS], member)) {
+            found->demoted_ms = next.time_ms;
+        }
         if (next.id <= found->entry.id) {
             if (next.kind == JOURNAL_LOCK_ACQUIRED || journal_is_restart(&next)) {
                 found->promoted_ms = next.time_ms;
@@ -599,6 +605,9 @@ static void explain_put_event(struct explain *explain, const struct event *event
     explain_put_words(out, &found);
     if (found.entry.kind == JOURNAL_CLUSTER_DEMOTED && !found.demoted) {
         explain_put_demotion(out, &found);
+    }
+    if (explain->question.of_cluster && found.entry.kind == JOURNAL_FENCE_STOPPED) {
+        explain_put_stop(out, &found);
     }
     if (ends_lock && !found.kept) {
         explain_put_change(out, &found, explain->question.now_ms);

@@ -406,16 +406,18 @@ void explain_put_change(struct buffer *out, const struct explain_case *found, ui
     struct timeline line = timeline_of(found);
     const uint64_t start_ms = estimate_start_ms(found, &line);
     const uint64_t over_ms = outage_end_ms(found, &line, next->time_ms);
-    /* Patroni's check keeps passing after a crash of PostgreSQL, until Patroni's next cycle. */
+    /* Patroni's check keeps passing after a crash of PostgreSQL, until Patroni's next cycle. A
+     * fence can end the lock before the host is marked as failed. */
     const bool at_least =
-        end->cause == JOURNAL_STEPPED_DOWN && !found->regained && start_ms == end->time_ms;
+        (end->cause == JOURNAL_STEPPED_DOWN || end->cause == JOURNAL_EARLY_FAILOVER) &&
+        !found->regained && start_ms == end->time_ms;
     /* A primary outlasts its lock in a pause, in failsafe_mode, and if Patroni hangs. Unless
      * another member has replaced it, it may have served all along. Even then, it may have served
      * until its lock expired, if its host has not failed. */
     const bool at_most =
-        found->regained || (fell_with_site(found, &line) && !at_least) ||
-        (end->cause == JOURNAL_TTL_EXPIRED && line.failed_ms == 0) ||
-        (end->kind == JOURNAL_LOCK_LOST && (next->id == 0 || slice_equal(from, to)));
+        !at_least && (found->regained || fell_with_site(found, &line) ||
+                      (end->cause == JOURNAL_TTL_EXPIRED && line.failed_ms == 0) ||
+                      (end->kind == JOURNAL_LOCK_LOST && (next->id == 0 || slice_equal(from, to))));
     const struct outage outage = {.from = from,
                                   .to = to,
                                   .role = role_of(found, &line),
@@ -583,6 +585,28 @@ void explain_put_demotion(struct buffer *out, const struct explain_case *found)
     json_member_text(out, "Kind", "demotion");
     explain_put_time(out, "Time", found->entry.time_ms);
     json_member_text(out, "Summary", "The cluster has become a standby cluster");
+    explain_put_reason(out, found, false);
+    buffer_append_char(out, '}');
+}
+
+uint64_t explain_stop_ms(const struct journal_entry *entry)
+{
+    return entry->since_ms <= entry->time_ms && entry->since_ms > journal_horizon_ms(entry->time_ms)
+               ? entry->since_ms
+               : entry->time_ms;
+}
+
+void explain_put_stop(struct buffer *out, const struct explain_case *found)
+{
+    const struct journal_entry *entry = &found->entry;
+    const struct slice member = entry->text[JOURNAL_STATUS];
+
+    json_member_open(out, "Incident", '{');
+    json_member_text(out, "Kind", "fence-stop");
+    explain_put_time(out, "Time", explain_stop_ms(entry));
+    json_member_string(out, "Node", entry->text[JOURNAL_NODE]);
+    json_member_format(out, "Summary", "The fence of %.*s stopped PostgreSQL", (int)member.size,
+                       member.data);
     explain_put_reason(out, found, false);
     buffer_append_char(out, '}');
 }

@@ -90,7 +90,7 @@ struct explain_case {
     uint64_t unnamed_ms;
     struct journal_entry unnamed_end;
     uint64_t promoted_ms; /* when the old holder last became the primary, or 0 */
-    uint64_t demoted_ms;  /* when it has reported a demotion since, or 0 */
+    uint64_t demoted_ms;  /* when it has reported a demotion or a stop since, or 0 */
     bool kept;            /* The lock has only moved to another session (explain_keeps_lock). */
     bool regained;        /* the result of explain_only_regained */
     const struct clue *clues;
@@ -109,6 +109,10 @@ void explain_put_outage(struct buffer *out, const struct explain_case *found);
 void explain_put_restart(struct buffer *out, const struct explain_case *found, uint64_t now_ms);
 /* Appends the member Incident for a cluster's demotion in which the lock has kept its holder. */
 void explain_put_demotion(struct buffer *out, const struct explain_case *found);
+/* Appends the member Incident for a JOURNAL_FENCE_STOPPED. */
+void explain_put_stop(struct buffer *out, const struct explain_case *found);
+/* Returns when that stop happened. It is the time of the report if the member's is implausible. */
+uint64_t explain_stop_ms(const struct journal_entry *entry);
 /* Returns the Patroni member whose session has the entry's leader key, and sets `*scope`. Returns
  * an empty slice if the session is not Patroni's. The results borrow from the entry. */
 struct slice explain_member(const struct journal_entry *entry, struct slice *scope);

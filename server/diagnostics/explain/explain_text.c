@@ -120,10 +120,9 @@ static const struct diagnosis causes[JOURNAL_CAUSES] = {
         {NULL, "its member holds the lock, and its port accepts connections",
          "Check the agent on {Node}. Patroni cannot renew its session without it."},
     [JOURNAL_EARLY_FAILOVER] =
-        {NULL, "the primary was out of service, and its cluster has turned on early failover",
-         "Check the host of {Member} and its network. If the host kept running, PostgreSQL may "
-         "have served stale reads until Patroni demoted it, and commits that did not wait for a "
-         "standby may be lost."},
+        {NULL, "the primary's host was silent for the delay of early failover",
+         "Check the host of {Member} and its network. If the host kept running, commits that did "
+         "not wait for a standby may be lost."},
 };
 
 /* The following causes are not recorded in the journal. They are inferred from related entries. */
@@ -200,6 +199,17 @@ static const struct diagnosis site_down = {
     "Look for a cause that affected the whole site, such as a power failure. The journal has no "
     "entries for that time, so check the hosts' own logs."};
 
+static const struct diagnosis fenced_by_lease = {
+    "fence-lease", "its lease had ended, because it reached neither the servers nor all members",
+    "Check the network of {Status}, and whether the servers and another member's fence were down "
+    "together. Patroni starts PostgreSQL again by itself."};
+static const struct diagnosis fenced_by_successor = {
+    "fence-succeeded", "another member had taken the lock while it still ran as a primary",
+    "Find out why Patroni on {Status} did not demote it. That Patroni may be dead or hung."};
+static const struct diagnosis fenced_when_abandoned = {
+    "fence-abandoned", "its Patroni had lost its session, and did not respond",
+    "Check Patroni on {Status}, which may be dead or hung."};
+
 /* --- expanding templates --- */
 
 /* Appends `sentence` with the values of `entry`. {When} counts from the Unix time `at_ms`. */
@@ -266,10 +276,24 @@ static bool is_of_silence(const struct explain_case *found)
            (entry->cause == JOURNAL_NODE_REMOVED && found->findings.node_left);
 }
 
+static const struct diagnosis *diagnose_stop(const struct journal_entry *entry)
+{
+    const struct slice reason = entry->text[JOURNAL_DETAIL];
+
+    if (slice_equal(reason, SLICE_LITERAL("lease"))) {
+        return &fenced_by_lease;
+    }
+    return slice_equal(reason, SLICE_LITERAL("succeeded")) ? &fenced_by_successor
+                                                           : &fenced_when_abandoned;
+}
+
 static const struct diagnosis *diagnose(const struct explain_case *found)
 {
     const struct journal_entry *entry = &found->entry;
 
+    if (entry->kind == JOURNAL_FENCE_STOPPED) {
+        return diagnose_stop(entry);
+    }
     if (entry->kind == JOURNAL_LEADER_ELECTED && found->missed.id != 0 &&
         (entry->since_ms == 0 || is_outage(entry))) {
         return &outage;
@@ -420,17 +444,17 @@ static void put_silence(struct buffer *out, const struct explain_case *found)
     }
 }
 
+/* An entry with witnesses is from a release whose servers ended the lock. */
 static void put_early_end(struct buffer *out, const struct explain_case *found)
 {
     const struct journal_entry *entry = &found->entry;
 
-    put_line(out, found, entry, "[The probes from {Witnesses} found that {Detail}.]");
-    put_line(out, found, entry,
-             entry->since_ms != 0 ? "The session was last renewed {Span} earlier."
-                                  : "The Raft leader had received no renewal of the session.");
-    put_line(out, found, entry,
-             "Patroni's sync key named a synchronous standby that was running. The key was given a "
-             "new index, so that the old primary could not stop waiting for that standby.");
+    if (entry->text[JOURNAL_REPORTERS].size > 0) {
+        put_line(out, found, entry, "[The probes from {Witnesses} found that {Detail}.]");
+    } else {
+        put_line(out, found, entry,
+                 "Another member's fence ended the lock[, through agent {Agent}].");
+    }
 }
 
 static void put_evidence(struct buffer *out, const struct explain_case *found,
@@ -442,6 +466,11 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
         put_silence(out, found);
     } else if (entry->cause == JOURNAL_EARLY_FAILOVER) {
         put_early_end(out, found);
+    } else if (entry->kind == JOURNAL_FENCE_STOPPED) {
+        put_line(out, found, entry,
+                 explain_stop_ms(entry) < entry->time_ms
+                     ? "By that member's clock, the stop was {Span} earlier."
+                     : "");
     } else if (journal_begins_period(entry->kind)) {
         put_line(out, found, entry, "{Detail}");
     } else if (diagnosis == &outage) {

@@ -20,8 +20,9 @@ REASON(DUPLICATE_MEMBER, "duplicate-member", ALL, UNKNOWN, DUPLICATE_MEMBER,
 REASON(STANDBY_CLUSTER, "standby-cluster", COMMITS, NO, NONE, "A standby cluster is read-only.", "")
 REASON(UNLOCKED, "unlocked", COMMITS, MAYBE, NONE,
        "Nobody holds the leader lock, but a primary can keep running without it.", "")
-REASON(PROMOTING, "promoting", COMMITS, NO, NO_COMMITS, 
-       "{Holder} has not finished its promotion.[ It can wait {HookDelay} for the former primary's fence.]",
+REASON(PROMOTING, "promoting", COMMITS, NO, NO_COMMITS,
+       "{Holder} has not finished its promotion.[ It can wait {HookDelay} for the former primary's "
+       "fence.]",
        "If this lasts or repeats, check its PostgreSQL log, and look for queries that block its "
        "replay of WAL.")
 REASON(PRIMARY_DOWN, "primary-down", COMMITS, NO, NO_COMMITS,

@@ -1,6 +1,7 @@
 """Tests what status, doctor, explain, the metrics and the web UI say about a cluster's fence. The
 tests write the fence's keys themselves. test_patroni_index.c has every state and its timing."""
 import json
+import time
 
 import pytest
 
@@ -14,6 +15,7 @@ from harness.topics.patroni_records import (
     REPLICA,
     clusters,
     healthy,
+    incidents,
     wait_ties,
 )
 
@@ -159,3 +161,54 @@ def test_a_confirmed_stop_ends_the_warning_at_level_10():
         assert cluster_of(old)["FormerPrimaries"] == []
         old.start("primary")
         assert cluster_of(old)["Status"] == "former-primary"
+
+
+def end_lock_as_a_fence(member):
+    """Sends the transaction with which a replica's fence ends the lock."""
+
+    def operation(verb, name):
+        (entry,) = member.server.get_json("/v1/kv/%s/%s" % (member.prefix, name))
+        return {"KV": {"Verb": verb, "Key": entry["Key"], "Index": entry["ModifyIndex"]}}
+
+    checks = [operation("check-index", name) for name in ("fence", "config")]
+    member.server.call("PUT", "/v1/txn", [*checks, operation("delete-cas", "leader")])
+
+
+def test_explain_names_an_early_failover_and_says_when_and_why_the_fence_stopped(server):
+    old, new = synchronous(server, "cut")
+    old.own_fence(["pg2"])
+    end_lock_as_a_fence(old)
+    new.lead()
+    new.own_fence([], tenure=8)
+    new.report("primary", **LEADER)
+    old.expire()
+    assert cluster_of(old)["Status"] == "former-primary"
+    stopped_s = int(time.time()) - 40
+    old.end_fence("lease", time_ms=1000 * stopped_s)
+    assert cluster_of(old)["FormerPrimaries"] == []
+
+    failover, stop = incidents(server, "cut")
+    assert (failover["Cause"], failover["AtLeast"]) == ("early-failover", True)
+    assert (stop["Kind"], stop["Cause"]) == ("fence-stop", "fence-lease")
+    assert stop["Time"].startswith(time.strftime("%FT%T", time.gmtime(stopped_s)))
+    text = " ".join(server.cli("explain", "cut", "-verbose").stdout.split())
+    assert "The fence of pg1 stopped PostgreSQL Cause: its lease had ended" in text
+    assert "Another member's fence ended the lock" in text and "the stop was 4" in text
+
+    # A member's clock can be wrong.
+    for tenure, (reason, ms) in enumerate([("succeeded", 2**60), ("abandoned", 1)], 20):
+        old.end_fence(reason, tenure=tenure, time_ms=ms)
+        stop = incidents(server, "cut")[-1]
+        assert stop["Cause"] == "fence-" + reason and stop["Time"] >= failover["Time"]
+    remove(old, new)
+
+
+def test_a_regained_lock_is_a_restart_after_a_stop(server):
+    primary, replica = synchronous(server, "back")
+    primary.own_fence(["pg2"])
+    primary.expire()
+    primary.end_fence("abandoned")
+    primary.start("primary")
+    primary.lead()
+    assert [one["Kind"] for one in incidents(server, "back")] == ["restart", "fence-stop"]
+    remove(primary, replica)

@@ -14,6 +14,8 @@ from fenced import DELAY, LONG_DELAY, SLACK, TTL, Scene, logs, power_off, until,
 
 from harness import Process
 from harness.host import send_signal
+from harness.patroni import SCOPE
+from harness.topics.patroni_records import incidents
 
 
 @pytest.fixture(name="running", scope="module")
@@ -47,6 +49,8 @@ def test_a_primary_that_is_cut_off_stops_first_and_is_rewound(scene):
         assert scene.restore().primary is failover.new
     until("the report", lambda: scene.cluster.report(failover.old)["tenure"] == tenure)
     assert scene.cluster.report(failover.old)["reason"] == "lease"
+    causes = [incident.get("Cause") for incident in incidents(scene.server, SCOPE)]
+    assert {"early-failover", "fence-lease"} <= set(causes)
 
 
 @pytest.mark.deep

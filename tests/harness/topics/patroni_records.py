@@ -1,5 +1,6 @@
 """Writes the sessions, keys and services of a Patroni member, for tests that do not need the real
 program."""
+import base64
 import json
 import time
 from typing import Any
@@ -98,9 +99,11 @@ class MemberRecords:
         self.write("kv/%s/fence" % self.prefix, **record | {"listed": listed, "silent": []} | more)
 
     def end_fence(self, reason: str, **more: Any) -> None:
-        """Writes the report of this member's fence."""
+        """Writes the report of this member's fence, in a transaction as the fence does."""
         report = {"tenure": 7, "reason": reason, "time_ms": int(time.time() * 1000) + 1}
-        self.write("kv/%s/fenced/%s" % (self.prefix, self.name), **report | more)
+        value = base64.b64encode(json.dumps(report | more).encode()).decode()
+        key = "%s/fenced/%s" % (self.prefix, self.name)
+        self.server.call("PUT", "/v1/txn", [{"KV": {"Verb": "set", "Key": key, "Value": value}}])
 
     def expire(self) -> None:
         self.write("session/destroy/" + self.session)

@@ -6,7 +6,7 @@ import os
 import time
 
 import pytest
-from fenced import DELAY, LONG_DELAY, SLACK, TTL, Scene, outlast_the_lease, power_off, until
+from fenced import DELAY, LONG_DELAY, SLACK, TTL, Scene, logs, outlast_the_lease, power_off, until
 
 from harness import run_program
 
@@ -114,6 +114,15 @@ def test_the_hook_of_a_broken_fence_waits_for_the_delay_and_succeeds(scene, faul
     assert failover.stops() == ["lease"]
 
 
+@pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS)
+def test_the_hook_outlives_its_fence(scene, fault):
+    with scene.failover() as failover:
+        with logs(scene.standby, "waiting until the former primary has stopped"):
+            take_the_lock_during_the_lease(scene, failover)
+        fault(scene.standby.fence)
+    assert failover.seconds < DELAY + 1 + SLACK
+
+
 @pytest.mark.parametrize("fault", [lambda fence: None, *FAULTS.values()], ids=["working", *FAULTS])
 def test_the_hook_fails_if_another_member_holds_the_lock(scene, fault):
     member = scene.standby
@@ -130,3 +139,9 @@ def test_a_denied_owner_stops_nothing(scene):
         with misconfigured(primary.fence, token=scene.new_token("deny")):
             scene.standby.fence.kill()
             outlast_the_lease()
+
+
+def test_nothing_stops_a_primary_that_has_neither_a_fence_nor_a_patroni(scene):
+    """This also shows that the other tests would notice a second primary."""
+    with pytest.raises(AssertionError, match="two primaries"), scene.failover():
+        scene.primary.host.kill("fence", "patroni")

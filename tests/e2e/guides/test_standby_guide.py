@@ -249,7 +249,7 @@ def test_a_standby_follows_a_failover_outlasts_a_cut_and_is_promoted(site):
         180,
     )
     assert standby.sql("INSERT INTO t SELECT max(n) + 1 FROM t RETURNING n") == str(number + 1)
-    assert standby.record()["member"] == standby.name
+    assert standby.record()["member"] == standby.name + "_dc2"
     assert far_server.rcode("other.service.dc1.consul") == "SERVFAIL"
     far_server.output_of("forget")
     wait_for(

@@ -55,8 +55,8 @@ class Member:
         except yaml.YAMLError as error:
             # The error's own text quotes the line, which may have a password.
             mark = getattr(error, "problem_mark", None)
-            place = "%s:%d" % (mark.name, mark.line + 1) if mark else path
-            raise Refusal("%s is not valid YAML: %s" % (place, getattr(error, "problem", "")))
+            position = "%s:%d" % (mark.name, mark.line + 1) if mark else path
+            raise Refusal("%s is not valid YAML: %s" % (position, getattr(error, "problem", "")))
         except AttributeError:
             raise Refusal("Patroni cannot load %s, in which it finds no mapping of settings" % path)
         except Exception as error:

@@ -9,8 +9,7 @@
 - The commands in the manual and in the program's messages take tokens from files.
 - Each relative link in a Markdown file leads to an existing file and heading.
 - docs/README.md lists every page once, except the runbooks, which the incident page lists, and
-  the internals, which have their own index. A page titled "Moved" only forwards the links of
-  earlier releases, and is not listed.
+  the internals, which have their own index. The pages that have moved are not listed.
 - Each source path in a Markdown file, and each docs/ path in any file, exists.
 - Each test that a page names exists.
 - Each guarantee has a test with a mutant, and all mutants still apply to the sources.
@@ -61,6 +60,8 @@ HISTORY_PAGES = (
     "docs/reference/changes.md",
     "docs/reference/stability.md",
 )
+# These only forward the links that earlier releases print.
+MOVED_PAGES = ("docs/how-to/fencing.md", "docs/reference/early-failover.md")
 ALERT_RULES = "docs/how-to/alerts.yml"
 TOKEN_GUIDE = "docs/how-to/deploy.md#pass-a-token"
 WRITE_COMMAND = "tests/lint/check_docs.py --write"
@@ -632,7 +633,7 @@ def check_index():
                 yield "%s does not list %s" % (INCIDENT_PAGE, page)
         elif page.startswith("docs/") and page.endswith(".md") and page not in listed:
             index = INTERNALS_INDEX_PAGE if page.startswith(INTERNALS) else INDEX_PAGE
-            if page not in listed[index] and not read(page).startswith("# Moved\n"):
+            if page not in listed[index] and page not in MOVED_PAGES:
                 yield "%s does not list %s" % (index, page)
             elif listed[index].count(page) > 1:
                 yield "%s lists %s more than once" % (index, page)

@@ -149,9 +149,9 @@ if(PROCONSUL_FUZZ)
   endforeach()
 endif()
 
-# sim_mutants, site_mutants and proconsul_mutants are the simulators and the program with deliberate
-# defects, each inactive until it is selected by name (tests/sim/mutants/run). weave.py inserts the
-# defects into copies of the sources, so they never reach the released program.
+# The targets *_mutants are the simulators and the program with deliberate defects, each inactive
+# until it is selected by name (tests/sim/mutants/run). weave.py inserts the defects into copies of
+# the sources, so they never reach the released program.
 find_package(Python3 3.11 COMPONENTS Interpreter QUIET)
 set(MUTANTS_DIR ${CMAKE_CURRENT_SOURCE_DIR}/sim/mutants)
 set(MUTANT_FILES "")
@@ -174,7 +174,7 @@ if(MUTANT_FILES)
   # The copies are generated code, so their warnings are suppressed.
   set_source_files_properties(${MUTANT_COPIES} PROPERTIES COMPILE_OPTIONS "-w")
   # The copies are linked before the libraries, so they replace the original object files.
-  foreach(program sim site proconsul)
+  foreach(program sim site fence proconsul)
     execute_process(COMMAND ${Python3_EXECUTABLE} ${MUTANTS_DIR}/weave.py --files ${program} OUTPUT_VARIABLE copies
                     OUTPUT_STRIP_TRAILING_WHITESPACE)
     string(REPLACE "\n" ";" copies "${copies}")
@@ -184,9 +184,11 @@ if(MUTANT_FILES)
   target_sources(sim_mutants PRIVATE ${SIM_SOURCES})
   target_link_libraries(sim_mutants PRIVATE module::server_state_snapshot)
   target_link_libraries(site_mutants PRIVATE site)
+  target_sources(fence_mutants PRIVATE ${FENCE_SOURCES})
+  target_link_libraries(fence_mutants PRIVATE module::server_fence)
   target_sources(proconsul_mutants PRIVATE ../server/main.c)
   target_link_libraries(proconsul_mutants PRIVATE server_cli)
-  add_dependencies(sim_mutants site_mutants) # sim/mutants/run needs both.
+  add_dependencies(sim_mutants site_mutants fence_mutants) # sim/mutants/run needs them all.
 endif()
 
 # The system tests need only these programs. Optimizing all unit tests would double their build time.

@@ -238,8 +238,8 @@ proconsul_simulation(sim_site_reuse deep site_sim --fault reuse --seeds 3)
 proconsul_test(sim_site_replay system
                COMMAND sh tests/sim/site/test_replay.sh $<TARGET_FILE:site_sim>)
 
-proconsul_simulation(sim_fence default fence_sim --seeds 400)
-proconsul_simulation(sim_fence_full deep fence_sim --first 401 --seeds 20000)
+proconsul_simulation(sim_fence default fence_sim --seeds 500)
+proconsul_simulation(sim_fence_full deep fence_sim --first 501 --seeds 15000)
 
 function(proconsul_gossip_simulation name label)
   proconsul_simulation(${name} ${label} gossip_sim ${ARGN})

@@ -66,9 +66,10 @@ static bool is_due(uint64_t at_ms, uint64_t now_ms, struct fence_actions *out)
     return now_ms >= at_ms;
 }
 
+/* A response that has waited for a paused process may be of any age. */
 static bool view_is_current(const struct fence *fence, uint64_t now_ms)
 {
-    return now_ms < fence->current_ms;
+    return now_ms < fence->current_ms && fence->view_ms >= fence->grace_ms;
 }
 
 static bool holds_lock(const struct fence *fence)
@@ -199,17 +200,9 @@ static void lease_on_response(struct fence *fence, const struct fence_message *m
         peer->willing = false;
     } else if (message->stamp_ms > peer->stamp_ms) {
         peer->willing = true;
-        peer->lease_ms =
-            lease_from(message->stamp_ms, (uint32_t)min_u64(message->delay_ms, fence->delay_ms));
+        peer->lease_ms = lease_from(message->stamp_ms, fence->delay_ms);
     }
     peer->stamp_ms = message->stamp_ms;
-}
-
-/* Until a tenure is in the record, the same number can be drawn again after a reboot. The members
- * would then take the requests, with their lower stamps, for repetitions. */
-static bool lease_may_ask(const struct fence *fence)
-{
-    return fence->tenure != 0 && fence->recorded;
 }
 
 static void lease_ask(struct fence *fence, uint64_t now_ms, struct fence_actions *out)
@@ -245,22 +238,16 @@ static void respond_again(const struct fence *fence, enum fence_kind kind,
     }
 }
 
-static bool ask_follows(const struct fence_message *ask, const struct fence_message *last)
+/* A promise delays a failover and replaces the last one, so a repeated or late request gets none.
+ * Tenures increase, except on rebuilt servers, where the record shows the current one. */
+static bool ask_is_outdated(const struct fence *fence, const struct fence_message *ask)
 {
-    return ask->from != last->from || ask->tenure != last->tenure || ask->stamp_ms > last->stamp_ms;
-}
+    const struct fence_message *last = &fence->promised;
+    const uint64_t recorded = fence->view.record.tenure;
 
-/* A promise delays a failover, so a repeated or outdated request gets none. */
-static bool ask_is_outdated(const struct fence *fence, const struct fence_message *ask,
-                            uint64_t now_ms)
-{
-    const struct fence_record *record = &fence->view.record;
-
-    if (!ask_follows(ask, &fence->asked) || !ask_follows(ask, &fence->promised)) {
-        return true;
-    }
-    return view_is_current(fence, now_ms) && record->owner == ask->from &&
-           ask->tenure < record->tenure;
+    return ask->tenure < recorded || (ask->tenure < last->tenure && ask->tenure != recorded) ||
+           (ask->tenure == last->tenure && ask->from == last->from &&
+            ask->stamp_ms <= last->stamp_ms);
 }
 
 static struct fence_message promise_on_ask(struct fence *fence, const struct fence_message *ask,
@@ -268,7 +255,7 @@ static struct fence_message promise_on_ask(struct fence *fence, const struct fen
 {
     const fence_member holder = view_is_current(fence, now_ms) ? fence->view.holder : 0;
 
-    if (ask_is_outdated(fence, ask, now_ms)) {
+    if (ask_is_outdated(fence, ask)) {
         return (struct fence_message){0};
     }
     fence->asked = *ask;
@@ -290,12 +277,15 @@ static void tenure_begin(struct fence *fence, uint64_t now_ms)
 {
     const struct fence_view *view = &fence->view;
 
+    if (fence->exit_ms != 0) { /* Its report would replace that of a real tenure. */
+        return;
+    }
     fence->tenure = max_u64(view->index, max_u64(view->record.tenure, fence->last.tenure) + 1);
     fence->peer_count = 0;
     fence->needed.count = 0;
     fence->delay_ms = view->delay_ms;
     fence->lease_ms = lease_from(now_ms, view->delay_ms);
-    fence->recorded = false;
+    fence->tick_ms = now_ms;
 }
 
 static void tenure_end(struct fence *fence, enum patroni_fence_end reason, uint64_t at_ms,
@@ -339,11 +329,9 @@ static void record_compose(struct fence *fence, uint64_t now_ms, struct fence_re
 static bool record_needs_write(const struct fence *fence, const struct fence_record *wanted,
                                uint64_t now_ms)
 {
-    const struct fence_view *view = &fence->view;
-    const struct fence_record *stored = &view->record;
+    const struct fence_record *stored = &fence->view.record;
 
-    if (!holds_lock(fence) &&
-        (view->holder != 0 || (stored->owner != 0 && !record_is_own(fence)))) {
+    if (!holds_lock(fence) && stored->owner != 0 && !record_is_own(fence)) {
         return false;
     }
     return !record_is_of_tenure(fence) || now_ms >= stored->stamp_ms + PATRONI_FENCE_REFRESH_MS ||
@@ -373,10 +361,6 @@ static void record_on_change(struct fence *fence, uint64_t now_ms)
 
     if (!record_is_of_tenure(fence)) {
         return;
-    }
-    if (!fence->recorded) {
-        fence->recorded = true;
-        fence->tick_ms = now_ms;
     }
     fence->needed = record->listed;
     lease_set_delay(fence, record->delay_ms, now_ms);
@@ -529,7 +513,7 @@ static void hook_wait(struct fence *fence, uint64_t now_ms, struct fence_actions
         return;
     }
     /* A fence that does not see its PostgreSQL could not stop it, and must not claim to. */
-    if (recent_postgres(fence, now_ms) != FENCE_POSTGRES_UNKNOWN && fence->exit_ms == 0) {
+    if (recent_postgres(fence, now_ms) != FENCE_POSTGRES_UNKNOWN) {
         tenure_begin(fence, now_ms);
     }
 }
@@ -541,7 +525,7 @@ static void hook_step(struct fence *fence, uint64_t now_ms, struct fence_actions
     }
     if (fence_view_refuses(&fence->view, fence->self, &fence->hook_held)) {
         out->verdict = FENCE_REFUSE;
-    } else if (!holds_lock(fence) || fence->ending != PATRONI_FENCE_END_UNKNOWN) {
+    } else if (!holds_lock(fence)) {
         return;
     } else if (fence->view.off || (fence->tenure != 0 && record_is_of_tenure(fence))) {
         out->verdict = FENCE_PROMOTE;
@@ -561,15 +545,7 @@ uint32_t fence_view_delay_ms(const struct fence_view *view)
 
 uint32_t fence_known_delay_ms(const struct fence *fence)
 {
-    const uint64_t delay_ms = max_u64(fence_view_delay_ms(&fence->view), fence->asked.delay_ms);
-
-    /* A member that has lost the servers during the hook may lose the lock too, so its hook waits
-     * for their return. */
-    if (fence->hook_ms != 0 && fence->contact_ms >= fence->hook_ms &&
-        !view_is_current(fence, fence->stepped_ms)) {
-        return (uint32_t)max_u64(delay_ms, fence->stepped_ms - fence->hook_ms + RECENT_MS);
-    }
-    return (uint32_t)delay_ms;
+    return (uint32_t)max_u64(fence_view_delay_ms(&fence->view), fence->promised.delay_ms);
 }
 
 /* --- rule 5: the early end --- */
@@ -580,8 +556,7 @@ static bool owner_may_be_gone(const struct fence *fence)
     const struct fence_view *view = &fence->view;
 
     return !view->off && view->record.early && view->record.owner == view->holder &&
-           fence_set_has(&view->record.listed, fence->self) && fence->exit_ms == 0 &&
-           fence->reached_ms < heard_ms(fence);
+           fence_set_has(&view->record.listed, fence->self) && fence->reached_ms < heard_ms(fence);
 }
 
 static bool lock_may_end(const struct fence *fence, uint64_t now_ms, struct fence_actions *out)
@@ -645,13 +620,11 @@ static void store_step(struct fence *fence, uint64_t now_ms, struct fence_action
 
 void fence_on_view(struct fence *fence, const struct fence_view *view, uint64_t now_ms)
 {
-    const bool changed = fence->view.index == 0 || view->record_index != fence->view.record_index ||
-                         view->record.stamp_ms != fence->view.record.stamp_ms;
+    const bool changed = fence->view.index == 0 || view->record_index != fence->view.record_index;
 
     fence->view = *view;
     fence->view_ms = fence->request_ms;
     fence->current_ms = now_ms + FENCE_WATCH_MS + FENCE_MARGIN_MS;
-    fence->contact_ms = fence->current_ms;
     fence->request = FENCE_IDLE;
     fence->outdated = false;
     fence->denied &= fence->tenure != 0;
@@ -688,7 +661,6 @@ void fence_on_store(struct fence *fence, enum fence_result result, uint64_t now_
     /* A denial shows that the servers respond, and a wrong token must not stop the primary. */
     if (result == FENCE_DENIED) {
         fence->lease_ms = max_u64(fence->lease_ms, lease_from(now_ms, fence->delay_ms));
-        fence->contact_ms = 0;
     }
     fence->denied = result == FENCE_DENIED || (fence->denied && result != FENCE_DONE);
     fence->request = FENCE_IDLE;
@@ -778,7 +750,7 @@ void fence_resume(struct fence *fence, uint64_t now_ms)
 {
     /* The report of a withdrawal may have released the promises for this tenure. */
     fence->tenure += fence->tenure != 0 && fence->exit_ms != 0;
-    fence->exit_ms = fence->current_ms = fence->retry_ms = 0;
+    fence->exit_ms = fence->retry_ms = 0;
     fence->inspect_ms = fence->probe_ms = fence->knock_ms = 0;
     fence->request = FENCE_IDLE;
     fence->outdated = true;
@@ -831,8 +803,7 @@ void fence_step(struct fence *fence, uint64_t now_ms, struct fence_actions *out)
     }
     fence->stepped_ms = now_ms;
 
-    if (fence->tenure == 0 && fence->hook_ms == 0 && fence->exit_ms == 0 &&
-        is_adoptable(fence, now_ms)) {
+    if (fence->tenure == 0 && fence->hook_ms == 0 && is_adoptable(fence, now_ms)) {
         tenure_begin(fence, now_ms);
     }
     owner_step(fence, now_ms, out);
@@ -847,7 +818,7 @@ void fence_step(struct fence *fence, uint64_t now_ms, struct fence_actions *out)
         out->message = stopped_message(fence, fence->waiting);
         out->receivers = (struct fence_set){.count = 1, .items = {fence->waiting}};
         fence->waiting = 0;
-    } else if (tick && lease_may_ask(fence)) {
+    } else if (tick && fence->tenure != 0) {
         lease_ask(fence, now_ms, out);
     } else if (tick && fence->exit_ms != 0) {
         respond_again(fence, FENCE_LEAVE, out);

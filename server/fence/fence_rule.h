@@ -152,7 +152,6 @@ struct fence {
     struct fence_view view; /* Its index is 0 before the first read. */
     uint64_t view_ms;       /* when that read was sent */
     uint64_t current_ms;    /* The view counts as current until this time. */
-    uint64_t contact_ms;    /* the same, but a denial resets it, and no other failure */
     enum fence_request request;
     uint64_t request_ms;
     uint64_t retry_ms, write_ms; /* the earliest times for the next request and the next write */
@@ -166,7 +165,6 @@ struct fence {
     uint64_t tenure; /* 0 for any other member */
     uint64_t lease_ms, grace_ms;
     uint32_t graces;
-    bool recorded;  /* It has read a record of this tenure. */
     bool promoting; /* from the hook until PostgreSQL is a primary */
     /* The union and the minimum over every version of the record that is or may become current. */
     struct fence_set needed;
@@ -223,9 +221,7 @@ void fence_withdraw(struct fence *fence, uint64_t now_ms);
 /* The hook gives up on its fence, and succeeds, FENCE_MARGIN_MS after the longest delay that it has
  * learned, counted from its own start. Once it has read that this member holds the lock, it also
  * needs a read in the last FENCE_STORE_MS that still shows this, or that was denied.
- *
- * This returns what the fence knows of the delay, or 0. It grows while the hook must go on waiting,
- * so tell the hook after each step. */
+ * This returns what the fence knows of the delay, or 0. */
 uint32_t fence_known_delay_ms(const struct fence *fence);
 /* The same for a view that the hook has read itself. */
 uint32_t fence_view_delay_ms(const struct fence_view *view);

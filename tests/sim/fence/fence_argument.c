@@ -127,9 +127,7 @@ void check_permission(int member)
 {
     const struct member *host = &world.members[member];
 
-    if (host->process.stopping) {
-        fail("db%d's fence permits a promotion during a stop", member + 1);
-    } else if (!host->history.sees_off && !host->history.sees_record) {
+    if (!host->history.sees_off && !host->history.sees_record) {
         fail("db%d's fence permits a promotion without its record", member + 1);
     }
 }

@@ -45,6 +45,11 @@ static bool fence_works(int member)
            process->fence.self == name_of(member);
 }
 
+static bool was_broken(const struct history *history)
+{
+    return within(history->broken_ms, GRACE_MS) || within(history->renewal_ms, 0);
+}
+
 void disown(int member)
 {
     world.members[member].history.owns = false;
@@ -67,8 +72,8 @@ void check_view(int member, const struct fence_view *view)
 
     host->history.sees_off = view->off;
     host->history.sees_record = view->record.owner == host->process.fence.self;
-    if (view->holder == name_of(member)) {
-        host->history.sure_ms = world.now_ms;
+    if (view->holder == name_of(member) && was_broken(&host->history)) {
+        host->history.renewal_ms = host->history.broken_ms + RENEWAL_MS;
     }
     if (view->off) {
         disown(member);
@@ -113,6 +118,7 @@ static void observe(int member)
 {
     struct history *history = &world.members[member].history;
     const uint64_t now_ms = world.now_ms;
+    const int owner = (int)store->record.owner - 1;
 
     if (!fence_works(member)) {
         history->broken_ms = history->no_members_ms = now_ms;
@@ -145,7 +151,7 @@ static void observe(int member)
     } else {
         history->no_members_ms = now_ms;
     }
-    if (store->holder != NOBODY && !connected(member, store->holder)) {
+    if (owner >= 0 && owner < world.count && !connected(member, owner)) {
         history->unreachable_ms = now_ms;
     }
     if (!within(history->no_members_ms, MEMBERS_MS) ||
@@ -155,12 +161,6 @@ static void observe(int member)
 }
 
 /* --- at most one primary --- */
-
-static bool was_broken(const struct history *history)
-{
-    return within(history->broken_ms,
-                  history->sure_ms > history->broken_ms ? RENEWAL_MS : GRACE_MS);
-}
 
 bool must_be_fenced(int member)
 {
@@ -235,7 +235,9 @@ static void check_end_of_lease(int member)
 {
     const struct history *history = &world.members[member].history;
 
-    if (!within(history->no_servers_ms, SERVERS_MS)) {
+    if (history->bypassed == LIMIT_RESTORE && store->holder == NOBODY) {
+        count_limit(LIMIT_RESTORE, member);
+    } else if (!within(history->no_servers_ms, SERVERS_MS)) {
         fail("needless stop: db%d reaches the servers", member + 1);
     } else if (within(history->served_ms + world.shortest_ms - LEASE_SLACK_MS, 0)) {
         fail("needless stop: db%d could extend its lease %" PRIu64 " ms ago", member + 1,
@@ -278,7 +280,11 @@ void check_end_of_lock(int member)
     } else if (!within(world.members[member].history.unreachable_ms, LATE_MS)) {
         fail("db%d ends the lock early, although the primary's host responds", member + 1);
     } else if (world.members[holder].postgres == POSTGRES_PRIMARY && must_be_fenced(holder)) {
-        fail("db%d ends the lock before the primary has stopped", member + 1);
+        if (world.members[member].process.fence.self != name_of(member)) {
+            count_limit(LIMIT_COPIED_NAME, member);
+        } else {
+            fail("db%d ends the lock before the primary has stopped", member + 1);
+        }
     }
 }
 

@@ -323,4 +323,5 @@ void faults_end(void)
         world.weather_ms[i] = 0;
     }
     world.store.candidate = NOBODY;
+    network_hurry();
 }

@@ -37,9 +37,10 @@ static const char *const limit_names[LIMIT_COUNT] = {
     [LIMIT_NO_RECORD] = "two primaries, the old one's fence had not yet written the record",
     [LIMIT_OFF] = "two primaries, after a pause or without failsafe_mode",
     [LIMIT_NO_HOOK] = "two primaries, the new one has no hook",
-    [LIMIT_RESTORE] = "two primaries, a restore has replaced the record",
+    [LIMIT_RESTORE] = "two primaries or a needless stop, a restore has replaced the record",
     [LIMIT_UNLISTED] = "two primaries, the new one was not listed",
     [LIMIT_LATE_START] = "two primaries, the old one was started after it had lost the lock",
+    [LIMIT_COPIED_NAME] = "a needless end of the lock, by a fence with another member's name",
     [LIMIT_STOP_WITHOUT_FENCE] = "a needless stop, the servers and a replica's fence were down",
     [LIMIT_STOP_WITHOUT_WRITES] = "a needless stop, writes failed and a promise was missing",
 };
@@ -150,7 +151,7 @@ static bool run(void)
         check_recovery();
         trace(1, world.store.holder, "is the primary, and the round begins");
         world.shortest_ms = store_delay_ms(!world.store.forbidden);
-        if (chance(30)) {
+        if (chance(40)) {
             story_play();
         } else {
             faults_inject();

@@ -3,6 +3,7 @@
 #include <assert.h>
 #include <string.h>
 
+#include "kv/util/macros.h"
 #include "tests/sim/fence/fence_sim.h"
 
 static struct event events[EVENTS_MAX];
@@ -48,6 +49,13 @@ void network_send(int from, int to, const struct fence_message *message)
 
         event->source = from;
         event->message = *message;
+    }
+}
+
+void network_hurry(void)
+{
+    for (size_t i = 0; i < world.event_count; i++) {
+        events[i].at_ms = min_u64(events[i].at_ms, world.now_ms + 10 * SECOND);
     }
 }
 

@@ -227,9 +227,11 @@ static void cycle(int member)
 
     host->patroni.cycle_ms = world.now_ms + world.loop_ms;
     host->patroni.failing_ms = 0;
-    store->index += store->session_ms[member] == 0 || store->leads[member] != leads || chance(20);
+    store->index += host->patroni.rejoins || store->session_ms[member] == 0 ||
+                    store->leads[member] != leads || chance(20);
     store->session_ms[member] = world.now_ms + world.ttl_ms;
     store->leads[member] = leads;
+    host->patroni.rejoins = false;
     if (store->holder == member) {
         write_failsafe();
     }
@@ -313,7 +315,8 @@ void patroni_step(int member)
         patroni_end(member);
     } else if (!patroni->running && !suffers(member, RETIRED)) {
         trace(1, member, "Patroni starts");
-        *patroni = (struct patroni){.running = true, .cycle_ms = world.now_ms + SECOND};
+        *patroni =
+            (struct patroni){.running = true, .rejoins = true, .cycle_ms = world.now_ms + SECOND};
     }
     if (!patroni_responds(member)) {
         return;

@@ -126,7 +126,7 @@ static void start_probes(int member, const struct fence_actions *actions)
     const uint64_t id = host->process.id;
 
     if (actions->inspect) {
-        event_add(EVENT_INSPECTION, member, id, between(0, 30))->value =
+        event_add(EVENT_INSPECTION, member, id, between(0, chance(20) ? 200 : 30))->value =
             (int)(host->process.wrong_directory ? FENCE_POSTGRES_UNKNOWN : host->control);
     }
     if (actions->knock != 0) {
@@ -162,6 +162,7 @@ static void act(int member)
         }
         tempt(member);
         process->stopping = true;
+        process->stops++;
         process->stopped_ms = world.now_ms + between(STEP_MS, 100);
     }
     for (uint32_t i = 0; actions.message.kind != FENCE_NOTHING && i < actions.receivers.count;

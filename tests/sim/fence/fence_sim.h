@@ -74,6 +74,7 @@ enum limit {
     LIMIT_LATE_START,
     LIMIT_STOP_WITHOUT_FENCE,
     LIMIT_STOP_WITHOUT_WRITES,
+    LIMIT_COPIED_NAME,
     LIMIT_COUNT,
 };
 
@@ -137,6 +138,7 @@ struct store {
 
 struct process {
     bool running, saved, withdrawing, stopping;
+    unsigned stops;
     bool wrong_directory, wrong_key, wrong_address;
     uint64_t id;
     struct fence fence, file; /* the state of the rules, and its saved copy */
@@ -176,6 +178,7 @@ enum postgres {
 
 struct patroni {
     bool running;
+    bool rejoins; /* It has yet to write its member key. */
     uint64_t cycle_ms, failing_ms, demote_ms;
     uint64_t abstain_ms; /* It stays out of the leader race until then. */
     bool was_primary;
@@ -192,7 +195,7 @@ struct history {
     bool sees_off, sees_record; /* in its fence's last view */
     uint64_t promoted_ms;       /* when its hook succeeded alone, or 0 since the next began */
     uint64_t stalled_ms;
-    uint64_t sure_ms; /* when its fence last read that it holds the lock */
+    uint64_t renewal_ms; /* the end of a longer grace period */
     uint64_t promised_ms[MEMBERS_MAX];
     uint64_t claimed_ms;              /* the stamp of its last write in this tenure */
     enum limit bypassed;              /* why a successor need not have waited for its record */
@@ -202,7 +205,7 @@ struct history {
     uint64_t broken_ms, paused_ms; /* the last times at which its fence or its host did not run */
     uint64_t rival_ms;             /* the last time at which another member held the lock */
     uint64_t sessionless_ms, silent_ms, alive_ms;
-    uint64_t unreachable_ms; /* the last time at which it could not reach the holder's host */
+    uint64_t unreachable_ms; /* the last time at which it could not reach the owner's host */
     uint64_t no_servers_ms, no_members_ms; /* the last times at which it could not reach them */
     uint64_t served_ms; /* the last time at which it could have extended its lease */
     uint64_t unfenced_ms, unwritable_ms, denied_ms;
@@ -294,6 +297,8 @@ bool connected(int from, int to);
 /* Returns a new event for the caller to complete. It is valid until the next delivery. */
 struct event *event_add(enum event_kind kind, int member, uint64_t id, uint64_t delay_ms);
 void network_send(int from, int to, const struct fence_message *message);
+/* Makes late events arrive soon, so that they do not disturb the next round. */
+void network_hurry(void);
 void network_step(void);
 
 /* --- fence_store.c --- */

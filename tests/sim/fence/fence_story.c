@@ -66,6 +66,17 @@ static void expect_no_change(int primary, uint64_t duration_ms, const char *duri
     }
 }
 
+/* Delivers an authentic datagram that someone has recorded. */
+static void replay(enum fence_kind kind, fence_member from, int to, uint64_t tenure,
+                   uint64_t stamp_ms)
+{
+    struct event *event = event_add(EVENT_DATAGRAM, to, 0, 0);
+
+    event->source = to;
+    event->message =
+        (struct fence_message){kind, from, name_of(to), tenure, stamp_ms, (uint32_t)delay_ms()};
+}
+
 /* Returns the time by which the lock of a host that dies now must have ended. */
 static uint64_t lock_end_ms(void)
 {
@@ -222,6 +233,10 @@ static void record_is_lost_in_a_cut(int primary)
     cut_host(primary, LONG_MS);
     run_for(100);
     store_restore(false);
+    run_for(200);
+    for (int i = 0; i < world.count; i++) { /* A report has released this tenure. */
+        replay(FENCE_ASK, name_of(primary), i, max_u64(world.store.reports[primary], 1), 1);
+    }
     store_end_session(primary);
     expect_successor(primary, world.now_ms + delay_ms() + SLACK_MS, LONG_MS, "a restore");
     run_for(5 * SECOND);
@@ -245,8 +260,8 @@ static void successor_is_cut_off(int primary)
 
     if (chance(50)) {
         afflict(successor, FENCE_KILLED, LONG_MS);
-        run_for(SECOND);
     }
+    run_for(between(200, SECOND));
     cut_host(successor, LONG_MS);
     run_for(3 * world.ttl_ms);
 }
@@ -318,6 +333,187 @@ static void starved_primary_is_cut_off(int primary)
     }
 }
 
+/* The hook succeeds by its deadline, and the promotion is slow. */
+static void successor_cannot_write(int primary)
+{
+    const int successor = begin_long_hook(primary);
+
+    afflict(successor, WRITES_FAIL, LONG_MS);
+    expect_successor(primary, world.now_ms + delay_ms() + SLACK_MS, LONG_MS, "failed writes");
+    world.members[successor].ready_ms = world.now_ms + 3 * SECOND;
+    run_for(SECOND);
+    afflict(successor, WRITES_FAIL, 0);
+    run_for(SECOND);
+    expect_record(world.store.record.owner == name_of(successor), "the successor");
+}
+
+/* The replicas have seen the host respond without its fence, so nobody has stopped the primary. */
+static void fence_dies_before_a_cut(int primary)
+{
+    afflict(primary, FENCE_KILLED, LONG_MS);
+    run_for(4 * SECOND);
+    cut_host(primary, LONG_MS);
+    expect_no_change(primary, world.retry_ms, "a cut without a fence");
+    run_for(world.store.session_ms[primary] - world.now_ms - SECOND);
+    if (world.store.holder != primary) {
+        fail("the lock of a primary without a fence ends early");
+    }
+}
+
+/* The fence does not learn that its record is gone, so only the promises protect the primary. */
+static void withdrawal_is_not_acknowledged(int primary)
+{
+    afflict(primary, FENCE_RETIRED, 3 * SECOND);
+    while (world.store.versions.record != 0 && suffers(primary, FENCE_RETIRED) && !world.failed) {
+        run_for(STEP_MS);
+    }
+    world.members[primary].process.request_id = 0;
+    cut_link(primary, SERVERS, LONG_MS);
+    afflict(primary, PATRONI_KILLED, LONG_MS);
+    run_for(world.ttl_ms + 5 * SECOND);
+}
+
+/* A stop happens once, and does not return to a member that is a primary again. */
+static void lease_ends_with_the_lock(int primary)
+{
+    const struct process *process = &world.members[primary].process;
+    const unsigned stops = process->stops;
+
+    afflict(primary, WRITES_FAIL, LONG_MS);
+    afflict(any_replica(primary), FENCE_KILLED, LONG_MS);
+    while (process->stops == stops && suffers(primary, WRITES_FAIL) && !world.failed) {
+        run_for(STEP_MS);
+    }
+    if (chance(50)) {
+        run_for(chance(50) ? SECOND : 0);
+        afflict(primary, FENCE_KILLED, 2 * world.ttl_ms);
+        afflict(primary, WRITES_FAIL, 0);
+        postgres_kill(primary);
+        run_for(2 * world.ttl_ms + 5 * SECOND);
+        return;
+    }
+    afflict(primary, PATRONI_KILLED, LONG_MS);
+    run_for(world.ttl_ms + SECOND);
+    if (process->stops != stops + 1) {
+        fail("the fence stops PostgreSQL %u times", process->stops - stops);
+    }
+}
+
+/* The fence has last seen the lock free, but Patroni has taken it again since. */
+static void view_is_outdated(int primary)
+{
+    const bool frozen = chance(50);
+
+    for (int i = 0; i < world.count; i++) {
+        world.members[i].patroni.abstain_ms = world.now_ms + world.ttl_ms;
+    }
+    store_end_session(primary);
+    run_for(frozen ? 0 : 200);
+    afflict(primary, frozen ? FENCE_FROZEN : TOKEN_DENIED,
+            world.loop_ms + RECONNECT_MS + (frozen ? SECOND : LONG_MS));
+    run_for(world.loop_ms + RECONNECT_MS);
+    afflict(primary, PATRONI_KILLED, 3 * SECOND);
+    expect_no_change(primary, 5 * SECOND, "a restart of Patroni");
+}
+
+/* They come from before a reboot, when the primary's clock had the same readings. */
+static void datagrams_are_replayed_in_a_cut(int primary)
+{
+    const uint64_t tenure = world.store.record.tenure;
+    const uint64_t stamp_ms = clock_of(primary) - SECOND;
+    const uint64_t end_ms = lock_end_ms() + SLACK_MS;
+
+    afflict(primary, PATRONI_KILLED, LONG_MS);
+    cut_host(primary, LONG_MS);
+    if (chance(50)) {
+        store_end_session(primary);
+    }
+    for (int i = 0; i < world.count; i++) {
+        if (i != primary && chance(70)) { /* Only the record shows it the current tenure. */
+            process_kill(i, true);
+        }
+    }
+    while (world.now_ms < end_ms && !world.failed) {
+        for (int i = 0; i < world.count; i++) {
+            replay(FENCE_PROMISE, name_of(i), primary, tenure - 1, clock_of(primary));
+            replay(FENCE_ASK, name_of(primary), i, tenure - 1, clock_of(primary));
+            if (tenure % 2 == 0) { /* A promise for this one also rules out the earlier tenure. */
+                replay(FENCE_ASK, name_of(primary), i, tenure, stamp_ms);
+            }
+            replay(FENCE_STOPPED, name_of(MEMBERS_MAX), i, tenure + 1, 0);
+        }
+        run_for(FENCE_TICK_MS);
+    }
+    expect_successor(primary, world.now_ms + SECOND, LONG_MS, "replayed datagrams");
+}
+
+static void promises_are_replayed_after_a_withdrawal(int primary)
+{
+    const int replica = any_replica(primary);
+    const uint64_t stamp_ms = clock_of(primary);
+
+    afflict(replica, FENCE_RETIRED, LONG_MS);
+    run_for(2 * SECOND);
+    for (uint64_t age_ms = 3 * SECOND; age_ms > SECOND; age_ms -= SECOND) {
+        replay(FENCE_PROMISE, name_of(replica), primary, world.store.record.tenure,
+               stamp_ms - age_ms);
+        run_for(SECOND);
+    }
+    expect_record(!fence_set_has(&world.store.record.listed, name_of(replica)),
+                  "that a member has left");
+}
+
+/* The servers have been rebuilt, and their indexes start again. */
+static void tenures_start_again(int primary)
+{
+    const int replica = any_replica(primary);
+
+    replay(FENCE_ASK, name_of(primary), replica, world.store.record.tenure + 1000000, 1);
+    run_for(5 * SECOND);
+    expect_record(world.store.record.silent.count == 0, "the promises for a lower tenure");
+}
+
+/* The record is unchanged, because the successor's fence does not see its PostgreSQL. */
+static void fence_returns_after_a_failover(int primary)
+{
+    for (int i = 0; i < world.count; i++) {
+        if (i != primary) {
+            afflict(i, WRONG_DIRECTORY, LONG_MS);
+        }
+    }
+    run_for(5 * SECOND);
+    afflict(primary, FENCE_KILLED, 2 * world.ttl_ms + 10 * SECOND);
+    afflict(primary, PATRONI_KILLED, LONG_MS);
+    cut_link(primary, SERVERS, LONG_MS);
+    world.strict = false;
+    run_for(2 * world.ttl_ms + 15 * SECOND);
+}
+
+/* After a restore, a tenure can repeat one in which the primary's clock was further on. */
+static void promises_come_from_the_future(int primary)
+{
+    afflict(primary, PATRONI_KILLED, LONG_MS);
+    cut_host(primary, LONG_MS);
+    for (int i = 0; i < world.count; i++) {
+        replay(FENCE_PROMISE, name_of(i), primary, world.store.record.tenure,
+               clock_of(primary) + LONG_MS);
+    }
+    run_for(delay_ms() + SECOND);
+}
+
+static void fence_leaves_at_the_end_of_a_hook(int primary)
+{
+    const int successor = begin_long_hook(primary);
+    const uint64_t report = world.store.reports[successor];
+
+    run_for(delay_ms() - 2 * SECOND);
+    afflict(successor, FENCE_RETIRED, LONG_MS);
+    run_for(3 * SECOND);
+    if (world.store.reports[successor] != report && world.store.record.owner == name_of(primary)) {
+        fail("a fence reports a tenure that has had no record");
+    }
+}
+
 void story_play(void)
 {
     static void (*const stories[])(int primary) = {
@@ -332,6 +528,17 @@ void story_play(void)
         one_fence_breaks,
         servers_are_down,
         cut_in_a_pause,
+        promises_come_from_the_future,
+        fence_leaves_at_the_end_of_a_hook,
+        fence_returns_after_a_failover,
+        tenures_start_again,
+        successor_cannot_write,
+        fence_dies_before_a_cut,
+        withdrawal_is_not_acknowledged,
+        lease_ends_with_the_lock,
+        view_is_outdated,
+        datagrams_are_replayed_in_a_cut,
+        promises_are_replayed_after_a_withdrawal,
         starved_primary_is_cut_off,
         record_follows_the_cluster,
         successor_loses_the_lock,

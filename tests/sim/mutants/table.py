@@ -53,6 +53,8 @@ def programs(mutant):
         yield "proconsul"
     if mutant.get("mode", "").startswith("site"):
         yield "site"
+    elif mutant.get("mode") == "fence":
+        yield "fence"
     elif "mode" in mutant:
         yield "sim"
 

@@ -3,7 +3,7 @@
 time.
 
     weave.py --files [PROGRAM]   lists the source files that have mutants, one per line,
-                                 for sim, site, proconsul or all three
+                                 for sim, site, fence, proconsul or all of them
     weave.py --check             fails unless every mutant still applies to the sources
     weave.py ROOT OUT FILE...    writes a modified copy of each ROOT/FILE to OUT/FILE
 

@@ -131,6 +131,9 @@ class Member:
             used = scheme == "https" and consul.get(name)
             settings[key] = os.path.abspath(consul[name]) if used else None
         settings["key_file"] = settings["key_file"] or settings["cert_file"]
+        # Patroni ignores `verify` if it has a CA.
+        skips = scheme == "https" and parse_bool(consul.get("verify")) is False
+        settings["tls_skip_verify"] = True if skips and not settings["ca_file"] else None
         return settings
 
 
@@ -162,6 +165,8 @@ class Cluster:
         headers = {"X-Consul-Token": settings["token"]} if settings["token"] else {}
         try:
             context = ssl.create_default_context(cafile=settings["ca_file"])
+            if settings["tls_skip_verify"]:
+                context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
             if settings["cert_file"]:
                 context.load_cert_chain(settings["cert_file"], settings["key_file"])
             opener = urllib.request.build_opener(

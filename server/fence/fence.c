@@ -114,11 +114,10 @@ static bool needs_restart(const struct fence_file *a, const struct fence_file *b
 void fence_reload(struct fence_process *process, bool requested)
 {
     struct fence_file *old = &process->file, file;
-    struct tls_context *tls = NULL;
     struct errmsg err;
 
     if (!fence_file_read(process->path, &file, &err) ||
-        (requested && !fence_http_load_tls(&file, &tls, &err))) {
+        (!fence_http_load_tls(&file, &process->store.http, &err) && requested)) {
         fence_log(requested ? LOG_ERROR : LOG_DEBUG, "keeping the old settings: %s", err.text);
         return;
     }
@@ -130,11 +129,7 @@ void fence_reload(struct fence_process *process, bool requested)
     }
     memcpy(old->token, file.token, sizeof(old->token));
     memcpy(old->key, file.key, sizeof(old->key));
-    if (tls != NULL && process->store.http.tls != NULL) {
-        tls_context_replace(process->store.http.tls, tls);
-    } else {
-        tls_context_free(tls);
-    }
+    process->store.status_http.skip_verify = process->store.http.skip_verify;
 }
 
 static void on_signal(uv_signal_t *handle, int number)
@@ -191,10 +186,10 @@ static void lock_memory(void)
 bool fence_check(const char *path, struct errmsg *err)
 {
     struct fence_file file;
-    struct tls_context *tls = NULL;
-    const bool valid = fence_file_read(path, &file, err) && fence_http_load_tls(&file, &tls, err);
+    struct fence_http http = {0};
+    const bool valid = fence_file_read(path, &file, err) && fence_http_load_tls(&file, &http, err);
 
-    tls_context_free(tls);
+    tls_context_free(http.tls);
     return valid;
 }
 

@@ -43,6 +43,14 @@ static const char *read_path(struct slice value, void *out)
                : "must be an absolute path";
 }
 
+static const char *read_switch(struct slice value, void *out)
+{
+    const bool on = slice_equal(value, SLICE_LITERAL("true"));
+
+    *(bool *)out = on;
+    return on || slice_equal(value, SLICE_LITERAL("false")) ? NULL : "must be true or false";
+}
+
 static const char *read_key(struct slice value, void *out)
 {
     struct buffer bytes = {0};
@@ -113,6 +121,7 @@ static const struct setting {
     {"ca_file", read_path, offsetof(struct fence_file, ca_file), false},
     {"cert_file", read_path, offsetof(struct fence_file, cert_file), false},
     {"key_file", read_path, offsetof(struct fence_file, key_file), false},
+    {"tls_skip_verify", read_switch, offsetof(struct fence_file, tls_skip_verify), false},
     {"run_dir", read_path, offsetof(struct fence_file, run_dir), false},
 };
 
@@ -140,8 +149,14 @@ static bool read_setting(const struct setting *setting, const json_t *json, stru
     const struct slice value = text_trim(json_slice(json));
     const char *lookalike = text_find_lookalike(value);
 
+    if (setting->read == read_switch && json_is_boolean(json)) {
+        *(bool *)((char *)out + setting->offset) = json_is_true(json);
+        return true;
+    }
     if (json != NULL && !json_is_null(json) && !json_is_string(json)) {
-        return errmsg_fail(err, "%s must be a string in double quotes", setting->name);
+        return errmsg_fail(err, "%s must be %s", setting->name,
+                           setting->read == read_switch ? "true or false"
+                                                        : "a string in double quotes");
     }
     if (value.size == 0) {
         return !setting->required || errmsg_fail(err, "%s is missing", setting->name);
@@ -181,7 +196,8 @@ static bool read_settings(json_t *root, struct fence_file *out, struct errmsg *e
     if (!out->agent.tls && (out->ca_file[0] != '\0' || out->cert_file[0] != '\0')) {
         return errmsg_fail(err, "ca_file and cert_file need an http_addr with https://");
     }
-    return true;
+    return !out->tls_skip_verify || out->ca_file[0] == '\0' ||
+           errmsg_fail(err, "ca_file has no effect with tls_skip_verify. Remove one of them");
 }
 
 bool fence_file_parse(const char *name, struct slice bytes, struct fence_file *out,

@@ -5,6 +5,7 @@
  * value, because the file contains secrets. */
 
 #include <limits.h>
+#include <stdbool.h>
 #include <stdint.h>
 
 #include "kv/util/errmsg.h"
@@ -27,6 +28,7 @@ struct fence_file {
     uint8_t key[FENCE_KEY_BYTES];
     char token[FENCE_NAME_BYTES];
     char ca_file[PATH_MAX], cert_file[PATH_MAX], key_file[PATH_MAX];
+    bool tls_skip_verify;
 };
 
 /* Parses the bytes of a file, and opens none of the paths in it. Returns false if they are invalid,

@@ -144,7 +144,7 @@ static void prepare_reads(struct hook *hook, const char *path, uv_loop_t *loop)
     hook->http = (struct fence_http){
         .endpoint = &hook->file.agent, .token = hook->file.token, .done = on_keys};
     hook->can_read = loop != NULL && fence_file_read(path, &hook->file, &err) &&
-                     fence_http_load_tls(&hook->file, &hook->http.tls, &err);
+                     fence_http_load_tls(&hook->file, &hook->http, &err);
     if (hook->can_read) {
         fence_http_init(&hook->http, loop);
         fence_postgres_inspect(hook->file.data_dir, 0, &hook->database);

@@ -238,16 +238,25 @@ void fence_http_start(struct fence_http *http, const struct buffer *path, const 
 
 /* --- the agent --- */
 
-bool fence_http_load_tls(const struct fence_file *file, struct tls_context **out,
-                         struct errmsg *err)
+bool fence_http_load_tls(const struct fence_file *file, struct fence_http *http, struct errmsg *err)
 {
+    struct tls_context *tls = NULL;
     const struct tls_options options = {
+        .own_authorities = file->tls_skip_verify,
         .ca_file = file->ca_file[0] != '\0' ? file->ca_file : NULL,
         .certificate_file = file->cert_file[0] != '\0' ? file->cert_file : NULL,
         .key_file = file->key_file[0] != '\0' ? file->key_file : NULL};
 
-    *out = NULL;
-    return !file->agent.tls || tls_context_new(&options, out, err) == 0;
+    if (file->agent.tls && tls_context_new(&options, &tls, err) != 0) {
+        return false;
+    }
+    if (http->tls == NULL) {
+        http->tls = tls;
+    } else if (tls != NULL) {
+        tls_context_replace(http->tls, tls);
+    }
+    http->skip_verify = file->tls_skip_verify;
+    return true;
 }
 
 void fence_http_list(struct fence_http *http, const struct fence_file *file, uint64_t index)

@@ -36,8 +36,9 @@ void fence_http_init(struct fence_http *http, uv_loop_t *loop);
 void fence_http_start(struct fence_http *http, const struct buffer *path, const struct buffer *body,
                       uint64_t timeout_ms);
 
-/* Creates the context for the file's agent, or sets NULL if that needs none. */
-bool fence_http_load_tls(const struct fence_file *file, struct tls_context **out,
+/* Reads the certificates for the file's agent, if that needs any. An existing context is updated in
+ * place, unless this fails. */
+bool fence_http_load_tls(const struct fence_file *file, struct fence_http *http,
                          struct errmsg *err);
 /* Starts a consistent read of the cluster's keys. It waits for a change unless `index` is 0. */
 void fence_http_list(struct fence_http *http, const struct fence_file *file, uint64_t index);

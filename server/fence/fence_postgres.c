@@ -179,8 +179,14 @@ enum fence_postgres fence_postgres_classify(struct slice bytes, uint64_t system_
         /* A postmaster that is starting has not changed the file yet. */
         return postmaster == FENCE_POSTMASTER_RUNS ? FENCE_POSTGRES_BETWEEN : FENCE_POSTGRES_DOWN;
     case DB_SHUTDOWNED_IN_RECOVERY:
-    case DB_IN_ARCHIVE_RECOVERY:
         return FENCE_POSTGRES_STANDBY;
+    case DB_IN_ARCHIVE_RECOVERY:
+        /* A fence that cannot find a standby must not own the record after its promotion. */
+        return postmaster != FENCE_POSTMASTER_GONE
+                   ? FENCE_POSTGRES_STANDBY
+                   : errmsg_set(problem, FENCE_POSTGRES_UNKNOWN,
+                                "no process named postgres works there. PostgreSQL has crashed, "
+                                "or runs in another PID namespace");
     case DB_IN_PRODUCTION:
         return postmaster != FENCE_POSTMASTER_GONE && !standby_signal ? FENCE_POSTGRES_PRIMARY
                                                                       : FENCE_POSTGRES_BETWEEN;

@@ -47,13 +47,13 @@ static void on_inspected(uv_work_t *work, int status)
     process->postgres.inspect.running = false;
     remember(process);
     fence_on_postgres(&process->saved.rules, inspection->state);
-    fence_advance(process);
     if (inspection->state == FENCE_POSTGRES_UNKNOWN) {
         fence_log_change(&process->said.directory, LOG_WARN, "cannot fence data_dir %s: %s",
                          process->file.data_dir, inspection->problem.text);
     } else {
         process->said.directory = 0;
     }
+    fence_advance(process); /* It may hand `inspection` to a worker again. */
 }
 
 bool fence_stop_prepare(struct fence_process *process, struct errmsg *err)

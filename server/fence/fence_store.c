@@ -8,7 +8,7 @@
 #include "server/fence/fence_internal.h"
 
 enum {
-    RELOAD_MS = 1000, /* between two reads of the file because of a denial */
+    RELOAD_MS = 1000, /* between two reads of the file because of a refusal */
     STATUS_MS_MIN = 1000,
     STATUS_MS_MAX = 10000,
     STATUS_QUICK_COUNT = 10, /* requests without a result before the interval grows */
@@ -52,6 +52,13 @@ static void report_view(struct fence_process *process, uint64_t now_ms)
     fence_log_view(process);
 }
 
+/* With TLS 1.3, the agent may close the connection before its alert has been read. */
+static bool may_be_refused_certificate(const struct fence_http *http, int status)
+{
+    return http->endpoint->tls && (status == UV_EPROTO || status == UV_ECONNRESET ||
+                                   status == UV_EPIPE || status == UV_EOF);
+}
+
 static void on_response(struct fence_http *http, int status)
 {
     struct fence_process *process = CONTAINER_OF(http, struct fence_process, store.http);
@@ -74,7 +81,9 @@ static void on_response(struct fence_http *http, int status)
                   fence_host_name(process, process->store.keys.view.holder),
                   process->store.keys.view.record.delay_ms / 1e3);
     }
-    if (result == FENCE_DENIED && now_ms >= process->reload_ms) {
+    /* Patroni reads renewed certificates by itself, so nobody may think of telling the fence. */
+    if ((result == FENCE_DENIED || may_be_refused_certificate(http, status)) &&
+        now_ms >= process->reload_ms) {
         process->reload_ms = now_ms + RELOAD_MS;
         fence_reload(process, false);
     }
@@ -170,7 +179,7 @@ bool fence_store_open(struct fence_process *process, struct errmsg *err)
 {
     struct fence_http http = {.endpoint = &process->file.agent, .token = process->file.token};
 
-    if (!fence_http_load_tls(&process->file, &http.tls, err)) {
+    if (!fence_http_load_tls(&process->file, &http, err)) {
         return false;
     }
     process->store.http = process->store.status_http = http;

@@ -186,6 +186,17 @@ static const char *agent_url(struct site *site, const struct site_member *member
                        first_given(port, first_given(agent.port, "8500")));
 }
 
+static bool is_off(struct site *site, const struct site_member *member, const char *path)
+{
+    static const char *const words[] = {"false", "off", "no", "0"};
+    bool off = json_is_false(site_lookup(member->settings, path));
+
+    for (size_t i = 0; i < ARRAY_COUNT(words); i++) {
+        off |= strcasecmp(setting(site, member, path), words[i]) == 0;
+    }
+    return off;
+}
+
 static void put_agent(struct buffer *out, struct site *site, const struct site_member *member)
 {
     const char *url = agent_url(site, member), *certificate = setting(site, member, "consul.cert");
@@ -203,11 +214,9 @@ static void put_agent(struct buffer *out, struct site *site, const struct site_m
         put_setting(out, site, "key_file",
                     first_given(setting(site, member, "consul.key"), certificate));
     }
-    if (ca[0] == '\0') {
-        site_note(site, site_format(site,
-                                    "The fence of %s always verifies the agent's certificate. Set "
-                                    "consul.cacert, unless the hosts trust its CA.",
-                                    member->scope));
+    /* Patroni ignores `verify` if it has a CA. */
+    if (ca[0] == '\0' && is_off(site, member, "consul.verify")) {
+        buffer_append_text(out, "tls_skip_verify = true\n");
     }
 }
 

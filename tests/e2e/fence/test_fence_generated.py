@@ -6,7 +6,7 @@ import time
 
 import pytest
 import yaml
-from fenced import Scene, power_off, until
+from fenced import Scene, logs, power_off, until
 
 from harness import Site, setting_up
 from harness.database import CREATE_TABLE, PASSWORD, pg_bin
@@ -83,6 +83,19 @@ def test_a_cut_of_12_seconds_causes_no_failover(scene):
     primary.host.reconnect()
     time.sleep(10)
     assert scene.restore().primary is primary and primary.fence.stops() == stops
+
+
+def test_patronis_liveness_over_https_stands_in_for_a_missing_fence(scene):
+    primary, stops = scene.primary, scene.primary.fence.stops()
+    assert json.loads(scene.cluster.key("members/" + primary.name))["api_url"].startswith("https:")
+    with logs(primary.fence, "unlisted=" + scene.standby.name):
+        scene.standby.fence.stop()
+    for member in scene.members:
+        member.agent.kill()
+    time.sleep(22)
+    assert primary.fence.stops() == stops
+    with logs(primary.fence, "reason=lease"):
+        primary.process.send_signal(signal.SIGSTOP)
 
 
 def test_a_frozen_patroni_leaves_no_second_primary(scene):

@@ -7,6 +7,7 @@ import pathlib
 import shutil
 import signal
 import socket
+import ssl
 import struct
 import sys
 import time
@@ -159,6 +160,36 @@ def test_members_find_each_other_by_name_and_the_agent_by_tls_or_a_socket(cluste
     cluster.start()
 
 
+def test_a_renewed_certificate_needs_no_signal_and_verification_can_be_off(cluster, site):
+    primary, replica = cluster.members
+    files = site.ca.files("client")
+    for member in cluster.members:
+        for key, path in files.items():
+            member.config[key] = shutil.copyfile(path, member.directory / key).as_posix()
+    primary.config["http_addr"] = "https://localhost:%d" % cluster.server.ports["https"]
+    replica.config["http_addr"] = "https://%s:%d" % cluster.server.endpoint("https")
+    replica.config |= {"ca_file": None, "tls_skip_verify": True}
+    shutil.copyfile(files["cert_file"], primary.config["ca_file"])
+    cluster.write_keys()
+    for member in cluster.members:
+        member.start()
+    primary.wait_log("cannot read the cluster's keys")
+    shutil.copyfile(files["ca_file"], primary.config["ca_file"])
+    replica.wait_log("the record lists this member")
+
+
+def test_a_fence_that_cannot_find_its_standby_does_not_claim_the_record(cluster):
+    """It could not stop that member after the promotion, but would confirm a stop."""
+    member = cluster.primary
+    cluster.postgres.kill()
+    member.set_state(5)
+    cluster.write_keys()
+    member.start()
+    member.wait_log("another PID namespace")
+    assert member.run("hook", "-delay=1s").returncode == 0
+    assert not cluster.get("fence")
+
+
 def test_a_response_comes_from_the_address_that_was_asked(cluster):
     """A firewall between the members would drop any other."""
     primary, replica = cluster.members
@@ -208,6 +239,40 @@ def test_the_early_end_changes_only_the_index_of_sync(cluster):
     (after,) = cluster.server.get_json("/v1/kv/%s/sync" % cluster.prefix)
     assert after["ModifyIndex"] > before["ModifyIndex"] and after["Value"] == before["Value"]
     assert not cluster.get("leader")
+
+
+def test_an_abandoned_primary_stops_only_if_patroni_fails_over_https(cluster, site):
+    """Like Patroni's, the responses have no length. A demand for a certificate is no failure."""
+    primary, files = cluster.primary, site.ca.files("server")
+    primary.url = primary.url.replace("http:", "https:")
+    primary.rest.listen()
+    primary.rest.settimeout(30)
+    cluster.start()
+    cluster.put("sync", {})
+    cluster.put("members/b", {"state": "running", "role": "replica"})
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files["cert_file"], files["key_file"])
+
+    def respond(status):
+        with contextlib.suppress(ssl.SSLError, ConnectionError):
+            with context.wrap_socket(primary.rest.accept()[0], server_side=True) as connection:
+                assert connection.recv(1000).startswith(b"GET /liveness ")
+                connection.sendall(b"HTTP/1.0 %d Status\r\n\r\n" % status)
+
+    for key in ("members/a", "leader"):
+        cluster.server.request("DELETE", "/v1/kv/%s/%s" % (cluster.prefix, key))
+    for context.verify_mode in (ssl.CERT_REQUIRED, ssl.CERT_NONE):
+        for _ in range(4):
+            respond(200)
+        assert "stopping PostgreSQL" not in primary.fence.log()
+    cluster.postgres.expect_exit(-signal.SIGKILL)
+    for _ in range(10):
+        respond(503)
+        time.sleep(0.3)
+        if "reason=abandoned" in primary.fence.log():
+            break
+    assert "reason=abandoned" in primary.fence.log()
+    primary.wait_log("PostgreSQL is down")
 
 
 def test_the_fence_works_without_its_port_and_its_state(cluster):

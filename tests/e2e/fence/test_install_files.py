@@ -182,6 +182,9 @@ def test_a_generated_file_is_refused_but_not_a_pasted_part(tmp_path):
             {},
             {"http_addr": "https://h:8501", "ca_file": "/ca", "cert_file": "/c", "key_file": "/k"},
         ),
+        ("consul: {scheme: https, verify: 'off'}", {}, {"tls_skip_verify": True}),
+        ("consul: {scheme: https, verify: false, cacert: /ca}", {}, {"tls_skip_verify": None}),
+        ("consul: {scheme: https}", {}, {"tls_skip_verify": None}),
         ("", {"PATRONI_NAME": "e", "PATRONI_CONSUL_TOKEN": "t"}, {"member": "e", "token": "t"}),
     ],
 )

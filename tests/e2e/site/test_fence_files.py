@@ -88,6 +88,10 @@ def test_each_member_of_a_new_cluster_gets_a_file_and_the_hook(shop):
             {"consul": {"url": "https://agent", "cert": "/both"}},
             {"http_addr": "https://agent:8500", "cert_file": "/both", "key_file": "/both"},
         ),
+        (
+            {"consul": {"scheme": "https", "verify": False}},
+            {"http_addr": "https://127.0.0.1:8500", "tls_skip_verify": True},
+        ),
     ],
 )
 def test_the_file_follows_the_local_settings(shop, local, expected):

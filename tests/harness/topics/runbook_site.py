@@ -240,7 +240,7 @@ class RunbookSite:
         local = {"bootstrap": {"dcs": {"synchronous_mode": False}}}
         script = "mkdir -p site/local/patroni; cat >site/local/patroni/shop.hcl"
         self.run("admin", script, stdin=json.dumps(local))
-        self.run("admin", r"sed -i -E 's/^( *fence *= *)true/\1false/' site/site.hcl")
+        self.run("admin", r"sed -i -E 's/^( *fence *= *)true/\1false/' site/description.hcl")
 
     def start(self) -> None:
         with setting_up():
@@ -259,6 +259,8 @@ class RunbookSite:
             if not self.fenced:
                 self._weaken()
             self.run("admin", "proconsul site generate")
+            member = self.run("admin", "cat site/hosts/db-11/config-shop.yml")
+            assert ("pre_promote" in member) == self.fenced
             self.run("admin", "mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519")
             key = self.run("admin", "cat .ssh/id_ed25519.pub")
             for name in AGENTS:

@@ -5,6 +5,7 @@ import http.client
 import json
 import os
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -136,8 +137,16 @@ class Member:
     def write_config(self) -> str:
         path = self.directory + "/patroni.yml"
         with open(path, "w", encoding="utf-8") as file:
-            json.dump(self.config(), file)  # JSON is valid YAML.
+            text = json.dumps(self.config())  # JSON is valid YAML.
+            file.write(re.sub(r"/etc/patroni/([\w.-]+)", self._install_generated, text))
         return path
+
+    def _install_generated(self, path: re.Match[str]) -> str:
+        """Copies a file that a generated configuration names, and returns the path of the copy."""
+        copy = shutil.copy(os.path.join(self.agent.config_dir or "", path[1]), self.directory)
+        if self.owner:
+            shutil.chown(copy, self.owner["user"])
+        return str(copy)
 
     def start(self) -> None:
         command = [sys.executable, "-m", "patroni", self.write_config()]

@@ -37,9 +37,7 @@ class GeneratedScene(Scene):
 
     def start(self):
         for member in self.members:
-            site_files.install_certificates(member.agent.config_dir, member.directory)
-            text = (member.agent.config_dir / "config-patroni.yml").read_text()
-            config = yaml.safe_load(text.replace("/etc/patroni", member.directory))
+            config = yaml.safe_load((member.agent.config_dir / "config-patroni.yml").read_text())
             member.extra = dict.fromkeys(member.config()) | config
             member.name = config["name"]
             member.start()

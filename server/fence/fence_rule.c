@@ -14,6 +14,7 @@ enum {
     INSPECT_MS = 300,  /* A stop waits this long for the news that PostgreSQL has shut down. */
     RECENT_MS = 2500,  /* An older inspection, connection or request is no evidence. */
     QUIET_MS = 2000,   /* After this silence, a member connects to the owner's host. */
+    HURRY_MS = 100,    /* between two requests in the last second of a lease */
     RETRY_MS = 250,
     BETWEEN_WRITES_MS = 20,
     WITHDRAWAL_MS = 2500,
@@ -176,6 +177,12 @@ static uint64_t lease_end_ms(const struct fence *fence)
     const bool renewable = fence->view_ms >= fence->grace_ms && holds_lock(fence);
 
     return max_u64(fence->lease_ms, fence->grace_ms + (renewable ? RENEWAL_MS : GRACE_MS));
+}
+
+/* A cut that ends just before the lease does must not stop the primary. */
+static bool lease_is_ending(const struct fence *fence, uint64_t now_ms)
+{
+    return fence->tenure != 0 && !fence->stopping && fence->lease_ms <= now_ms + 2 * FENCE_TICK_MS;
 }
 
 /* Without a bound, a process that is always late would never stop anything. */
@@ -397,7 +404,8 @@ static bool is_demoted(const struct fence *fence)
 
 static void stop_consider(struct fence *fence, uint64_t now_ms, struct fence_actions *out)
 {
-    if (fence->view.holder != 0 && !holds_lock(fence)) {
+    /* The member may have been promoted again while this process was paused. */
+    if (fence->view.holder != 0 && !holds_lock(fence) && fence->view_ms >= fence->grace_ms) {
         stop_begin(fence, PATRONI_FENCE_END_SUCCEEDED, now_ms);
     }
     if (is_due(lease_end_ms(fence), now_ms, out)) {
@@ -812,7 +820,7 @@ void fence_step(struct fence *fence, uint64_t now_ms, struct fence_actions *out)
     const bool tick = is_due(fence->tick_ms, now_ms, out);
 
     if (tick) {
-        fence->tick_ms = now_ms + FENCE_TICK_MS;
+        fence->tick_ms = now_ms + (lease_is_ending(fence, now_ms) ? HURRY_MS : FENCE_TICK_MS);
     }
     if (fence->tenure == 0 && fence->waiting != 0) {
         out->message = stopped_message(fence, fence->waiting);

@@ -141,7 +141,8 @@ static void observe(int member)
     }
     if (!connected(member, SERVERS) || weather_is(REQUESTS_LATE) ||
         world.members[member].process.wrong_address ||
-        (weather_is(SERVERS_SLOW) && world.shortest_ms == PATRONI_FENCE_DELAY_MS_MIN)) {
+        ((weather_is(SERVERS_SLOW) || within(history->taken_ms, SECOND)) &&
+         world.shortest_ms == PATRONI_FENCE_DELAY_MS_MIN)) {
         history->no_servers_ms = now_ms;
     } else if (suffers(member, WRITES_FAIL)) {
         history->no_servers_ms = history->unwritable_ms = now_ms;
@@ -173,11 +174,17 @@ bool must_be_fenced(int member)
 static enum limit excuse_overlap(int elder, int younger)
 {
     const struct history *old = &world.members[elder].history;
+    const struct history *new = &world.members[younger].history;
 
     if (was_broken(old) && old->paused_ms == old->broken_ms) {
         return LIMIT_PAUSED_MACHINE;
     }
     if (was_broken(old)) {
+        return LIMIT_FENCE_DOWN;
+    }
+    /* A fence that cannot read who holds the lock promises to the old one when that returns. */
+    if (old->overlaps &&
+        (within(new->broken_ms, long_delay_ms()) || within(new->no_servers_ms, long_delay_ms()))) {
         return LIMIT_FENCE_DOWN;
     }
     if (within(old->denied_ms, long_delay_ms())) {
@@ -199,8 +206,8 @@ static void check_overlap(int elder)
 {
     struct member *host = &world.members[elder];
     const bool overlapped = host->history.overlaps;
+    bool overlaps = false;
 
-    host->history.overlaps = false;
     for (int i = 0; i < world.count && host->postgres == POSTGRES_PRIMARY && host_runs(elder);
          i++) {
         if (world.members[i].postgres != POSTGRES_PRIMARY || !host_runs(i) ||
@@ -214,8 +221,9 @@ static void check_overlap(int elder)
         } else if (!overlapped) {
             count_limit(limit, elder);
         }
-        host->history.overlaps = true;
+        overlaps = true;
     }
+    host->history.overlaps = overlaps;
 }
 
 void check_step(void)

@@ -514,6 +514,44 @@ static void fence_leaves_at_the_end_of_a_hook(int primary)
     }
 }
 
+static void cut_ends_just_in_time(int primary)
+{
+    const struct fence *fence = &world.members[primary].process.fence;
+
+    afflict(primary, PATRONI_KILLED, LONG_MS);
+    cut_host(primary, LONG_MS);
+    while (clock_of(primary) + 400 < fence->lease_ms && !world.failed &&
+           world.store.holder == primary) {
+        run_for(STEP_MS);
+    }
+    for (int i = 0; i < world.count; i++) {
+        world.cut_ms[primary][i] = world.cut_ms[i][primary] = 0;
+    }
+    if (world.store.session_ms[primary] > world.now_ms + 2 * SECOND) {
+        expect_no_change(primary, SECOND, "a cut that is shorter than the lease");
+    }
+}
+
+/* The fence has stopped inspecting a primary, which takes the lock much later as a standby. */
+static void former_primary_takes_the_lock(int primary)
+{
+    weather_begin(PAUSED, 3 * SECOND);
+    afflict(primary, PATRONI_KILLED, world.loop_ms + 10 * SECOND);
+    run_for(SECOND);
+    store_end_session(primary);
+    run_for(SECOND);
+    postgres_kill(primary);
+    run_for(world.loop_ms + 15 * SECOND);
+    const int successor = sole_primary();
+
+    if (successor != NOBODY && world.members[successor].history.owns) {
+        afflict(successor, PATRONI_KILLED, LONG_MS);
+        cut_host(successor, LONG_MS);
+        store_end_session(successor);
+        run_for(5 * SECOND);
+    }
+}
+
 void story_play(void)
 {
     static void (*const stories[])(int primary) = {
@@ -528,6 +566,8 @@ void story_play(void)
         one_fence_breaks,
         servers_are_down,
         cut_in_a_pause,
+        cut_ends_just_in_time,
+        former_primary_takes_the_lock,
         promises_come_from_the_future,
         fence_leaves_at_the_end_of_a_hook,
         fence_returns_after_a_failover,

@@ -70,6 +70,10 @@ void check_view(int member, const struct fence_view *view)
 {
     struct member *host = &world.members[member];
 
+    if (view->record.owner == name_of(member)) {
+        host->history.listed = view->record.listed;
+        host->history.members = view->members;
+    }
     host->history.sees_off = view->off;
     host->history.sees_record = view->record.owner == host->process.fence.self;
     if (view->holder == name_of(member) && was_broken(&host->history)) {
@@ -82,8 +86,6 @@ void check_view(int member, const struct fence_view *view)
                view->record.stamp_ms == host->history.claimed_ms && fence_works(member)) {
         host->history.owns = true;
         host->history.was_off = false;
-        host->history.listed = view->record.listed;
-        host->history.members = view->members;
         if (view->record_index == store->versions.record && store->holder == member) {
             host->history.bypassed = LIMIT_NONE;
         }

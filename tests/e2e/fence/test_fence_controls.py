@@ -90,12 +90,12 @@ def test_the_servers_replace_the_promises(scene):
 
 @pytest.mark.deep
 def test_patroni_may_be_away_for_longer_than_the_delay(scene):
+    def session():
+        return (scene.server.get_json("/v1/kv/service/patroni/leader") or [])[0]["Session"]
+
+    before = session()
     with configured(scene, ttl=40), scene.undisturbed() as primary:
-        sessions = "/v1/session/node/" + primary.agent.name
-        until(
-            "the new ttl", lambda: [one["TTL"] for one in scene.server.get_json(sessions)][0] > "2"
-        )
-        until("the lock", lambda: scene.cluster.holder() is primary)
+        until("a lock with the new ttl", lambda: session() != before)
         primary.process.pause()
         outlast_the_lease()
 

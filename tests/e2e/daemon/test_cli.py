@@ -702,7 +702,9 @@ def test_a_duration_without_a_unit_is_named(server, tmp_path):
         options = re.findall(
             r"(-[\w-]+)=<duration>", run_program([BINARY, *name.split(), "-h"]).stdout
         )
-        lines += ["%s %s=30" % (name, option) for option in options if name != "agent"]
+        # The fence's hook only warns, because a failure would block the promotion.
+        if name not in ("agent", "fence hook"):
+            lines += ["%s %s=30" % (name, option) for option in options]
     assert len(lines) > 8
     for line in lines:
         done = run(server, tmp_path, *line.split())

@@ -113,7 +113,7 @@ def test_a_short_cut_is_harmless(scene):
 
 
 @pytest.mark.deep
-def test_a_pause_turns_the_fence_off(scene):
+def test_a_pause_disables_the_fence(scene):
     with scene.undisturbed() as primary, configured(scene, pause=True):
         until("the end of the record", lambda: not scene.cluster.record())
         assert scene.cluster.report(primary)["reason"] == "off"

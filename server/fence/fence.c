@@ -99,16 +99,12 @@ bool fence_socket_open(struct fence_process *process, struct fence_socket *socke
 
 /* --- signals --- */
 
-static bool endpoint_equal(const struct fence_endpoint *a, const struct fence_endpoint *b)
-{
-    return strcmp(a->host, b->host) == 0 && a->port == b->port && a->tls == b->tls;
-}
-
 static bool needs_restart(const struct fence_file *a, const struct fence_file *b)
 {
     return strcmp(a->prefix, b->prefix) != 0 || strcmp(a->member, b->member) != 0 ||
            strcmp(a->data_dir, b->data_dir) != 0 || strcmp(a->run_dir, b->run_dir) != 0 ||
-           !endpoint_equal(&a->listen, &b->listen) || !endpoint_equal(&a->agent, &b->agent);
+           !fence_endpoint_equal(&a->listen, &b->listen) ||
+           !fence_endpoint_equal(&a->agent, &b->agent);
 }
 
 void fence_reload(struct fence_process *process, bool requested)
@@ -207,6 +203,8 @@ static bool start(struct fence_process *process, struct errmsg *err)
     (void)uv_timer_init(process->loop, &process->timer); /* It cannot fail. */
     process->timer.data = process;
     process->network.bound.fd = process->network.spare.fd = -1;
+    /* This brings the code of a stop into memory, and must not use up the grace period. */
+    (void)fence_postgres_signal(process->file.data_dir, 0);
     /* A fence that has a lease to guard must not wait for the disk. */
     return fence_store_open(process, err) && fence_verdict_open(process, err) &&
            ((fence_state_open(process, fence_now_ms()) && process->saved.rules.tenure != 0) ||
@@ -230,8 +228,6 @@ bool fence_run(const char *path, struct errmsg *err)
     fence_log(LOG_INFO, "started: prefix=%s member=%s data_dir=%s", process.file.prefix,
               process.file.member, process.file.data_dir);
     lock_memory();
-    /* This brings the code of a stop into memory. */
-    (void)fence_postgres_signal(process.saved.real_path, 0);
     on_timer(&process.timer);
     notify_send("READY=1");
     (void)uv_run(process.loop, UV_RUN_DEFAULT);

@@ -15,6 +15,11 @@
 
 enum { FILE_BYTES_MAX = 64 * 1024, AGENT_PORT = 8500, REST_PORT = 8008, TYPO_EDITS_MAX = 2 };
 
+bool fence_endpoint_equal(const struct fence_endpoint *a, const struct fence_endpoint *b)
+{
+    return strcmp(a->host, b->host) == 0 && a->port == b->port && a->tls == b->tls;
+}
+
 /* Each of these stores a value that is not empty, and returns NULL or what is wrong with it. */
 typedef const char *value_reader(struct slice value, void *out);
 

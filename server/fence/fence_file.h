@@ -18,6 +18,7 @@ struct fence_endpoint {
     uint16_t port;               /* 0 for a Unix socket */
     bool tls;
 };
+bool fence_endpoint_equal(const struct fence_endpoint *a, const struct fence_endpoint *b);
 
 /* A text that the file omits is "". */
 struct fence_file {

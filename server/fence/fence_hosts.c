@@ -47,8 +47,7 @@ static void learn(struct fence_process *process, const char *name, struct slice 
     struct sockaddr_storage address;
 
     if (!parse_url(url, &learned.api) ||
-        (host != NULL && strcmp(host->api.host, learned.api.host) == 0 &&
-         host->api.port == learned.api.port && host->api.tls == learned.api.tls) ||
+        (host != NULL && fence_endpoint_equal(&host->api, &learned.api)) ||
         (host == NULL && process->saved.host_count == FENCE_HOSTS_MAX)) {
         return;
     }

@@ -13,6 +13,7 @@ enum {
     RENEWAL_MS = 2500, /* for one write, once a read has shown that it is worth trying */
     INSPECT_MS = 300,  /* A stop waits this long for the news that PostgreSQL has shut down. */
     RECENT_MS = 2500,  /* An older inspection, connection or request is no evidence. */
+    SETTLED_MS = 1900, /* between two inspections of a primary that holds the lock */
     QUIET_MS = 2000,   /* After this silence, a member connects to the owner's host. */
     HURRY_MS = 100,    /* between two requests in the last second of a lease */
     RETRY_MS = 250,
@@ -778,8 +779,13 @@ static void observe(struct fence *fence, bool tick, uint64_t now_ms, struct fenc
                            record_is_own(fence) || fence->unreported;
     const uint64_t news_ms =
         max_u64(max_u64(fence->hook_ms, fence->suspected_ms), fence->ending_ms);
+    /* Inspections are much of an idle owner's work, and a stop begins with its own. */
+    const bool settled = fence->tenure != 0 && holds_lock(fence) && !fence->unreported &&
+                         fence->postgres == FENCE_POSTGRES_PRIMARY &&
+                         now_ms < fence->postgres_ms + SETTLED_MS;
 
-    if (concerned && fence->inspect_ms == 0 && (tick || fence->postgres_ms < news_ms)) {
+    if (concerned && fence->inspect_ms == 0 &&
+        ((tick && !settled) || fence->postgres_ms < news_ms)) {
         fence->inspect_ms = now_ms;
         out->inspect = true;
     }

@@ -827,6 +827,7 @@ void fence_step(struct fence *fence, uint64_t now_ms, struct fence_actions *out)
 
     if (tick) {
         fence->tick_ms = now_ms + (lease_is_ending(fence, now_ms) ? HURRY_MS : FENCE_TICK_MS);
+        out->wake_ms = min_u64(out->wake_ms, fence->tick_ms);
     }
     if (fence->tenure == 0 && fence->waiting != 0) {
         out->message = stopped_message(fence, fence->waiting);

@@ -186,6 +186,14 @@ static bool lease_is_ending(const struct fence *fence, uint64_t now_ms)
     return fence->tenure != 0 && !fence->stopping && fence->lease_ms <= now_ms + 2 * FENCE_TICK_MS;
 }
 
+/* Even a short pause can take the whole exchange from a grace period. */
+static bool grace_is_lost(const struct fence *fence, uint64_t now_ms)
+{
+    return fence->tenure != 0 && fence->lease_ms <= fence->stepped_ms &&
+           fence->stepped_ms < fence->grace_ms + GRACE_MS &&
+           now_ms > fence->stepped_ms + GRACE_MS / 2;
+}
+
 /* Without a bound, a process that is always late would never stop anything. */
 static void grace_begin(struct fence *fence, uint64_t now_ms)
 {
@@ -812,7 +820,7 @@ static bool has_withdrawn(const struct fence *fence)
 void fence_step(struct fence *fence, uint64_t now_ms, struct fence_actions *out)
 {
     *out = (struct fence_actions){.wake_ms = now_ms + FENCE_TICK_MS};
-    if (now_ms > fence->stepped_ms + PAUSE_MS) {
+    if (now_ms > fence->stepped_ms + PAUSE_MS || grace_is_lost(fence, now_ms)) {
         grace_begin(fence, now_ms);
     }
     fence->stepped_ms = now_ms;

@@ -372,7 +372,7 @@ FINDING_DETAILS = {
 # A command in a sentence ends at a punctuation mark, or before one of these words.
 COMMAND_IN_TEXT = re.compile(
     r"(?<!`)\b(?:proconsul|patronictl|systemctl|ss)"
-    r"(?: (?!(?:and|for|if|on|or|there|to)\b)[\w`=-]+(?:\.\w+)*)+"
+    r"(?: (?!(?:and|for|if|on|or|there|to|with)\b)[\w`=-]+(?:\.\w+)*)+"
 )
 
 

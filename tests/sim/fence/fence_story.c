@@ -552,6 +552,39 @@ static void former_primary_takes_the_lock(int primary)
     }
 }
 
+/* Random faults rarely show these rules, so they are tried on copies of the fences. */
+static void try_rare_events(int primary)
+{
+    const struct fence *owner = &world.members[primary].process.fence;
+    struct fence copy = *owner, other = world.members[(primary + 1) % world.count].process.fence;
+    struct fence_view view = owner->view;
+    struct fence_actions actions;
+
+    if (owner->tenure == 0 || owner->ending != PATRONI_FENCE_END_UNKNOWN ||
+        other.request_ms < other.grace_ms) {
+        return;
+    }
+    const struct fence_message take = {FENCE_TAKE,    other.self,        owner->self,
+                                       owner->tenure, owner->stepped_ms, owner->delay_ms};
+    const struct fence_message ask = {FENCE_ASK,     owner->self,           other.self,
+                                      owner->tenure, owner->stepped_ms + 1, owner->delay_ms};
+
+    (void)fence_on_message(&copy, &take, owner->stepped_ms + 3 * SECOND);
+    if (copy.ending != PATRONI_FENCE_END_UNKNOWN) {
+        fail("a late datagram from a hook stops the primary");
+    }
+    view.holder = other.self;
+    fence_on_view(&copy, &view, owner->stepped_ms + SECOND);
+    fence_step(&copy, owner->stepped_ms + SECOND, &actions);
+    if (copy.ending == PATRONI_FENCE_END_SUCCEEDED) {
+        fail("a view from before a pause stops the primary");
+    }
+    fence_on_view(&other, &view, other.stepped_ms);
+    if (fence_on_message(&other, &ask, other.stepped_ms).kind == FENCE_PROMISE) {
+        fail("a member that has lost the lock gets a promise");
+    }
+}
+
 void story_play(void)
 {
     static void (*const stories[])(int primary) = {
@@ -589,6 +622,7 @@ void story_play(void)
     run_for(between(0, world.loop_ms));
     world.strict = true;
     if (!world.failed) {
+        try_rare_events(world.store.holder);
         stories[between(0, ARRAY_COUNT(stories) - 1)](world.store.holder);
     }
     world.strict = false;

@@ -325,9 +325,21 @@ def identify(member: Member, _fence_file: str) -> Object:
     return {"scope": member.scope, **member.identity()}
 
 
+def check_version(data_dir: str) -> None:
+    """PostgreSQL 11 ignores standby.signal. A new member has no data yet."""
+    try:
+        with open(os.path.join(data_dir, "PG_VERSION"), encoding="ascii", errors="replace") as file:
+            version = file.read().strip()
+    except FileNotFoundError:
+        return
+    if re.fullmatch(r"9\.\d|1[01]", version):
+        raise Refusal("the fence needs PostgreSQL 12 or later, but %s has %s" % (data_dir, version))
+
+
 def plan(member: Member, fence_file: str) -> Object:
     """Returns the fence's settings, the edit that adds the hook, and if this is the primary."""
     settings = member.settings()
+    check_version(settings["data_dir"])
     cluster = Cluster(settings)
     datacenter = member.config["consul"].get("dc")
     created = cluster.entries["config"]["CreateIndex"]

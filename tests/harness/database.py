@@ -45,7 +45,7 @@ RECOMMENDED = {  # docs/how-to/patroni-settings.md
     "loop_wait": 3,
     "postgresql": {"parameters": {"wal_sender_timeout": "5s"}},
 }
-GENERATED_DELAY = 18  # proconsul.early_failover in a new cluster
+GENERATED_DELAY = 19  # proconsul.early_failover in a new cluster
 TIMEOUTS = {  # docs/how-to/applications.md
     "connect_timeout": 2,
     "tcp_user_timeout": 5000,

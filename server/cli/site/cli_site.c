@@ -504,7 +504,7 @@ static int run(const struct cli_call *call)
     {"pg-version", CLI_TEXT, "number", "PostgreSQL's major version in a new cluster, at least 14. Default: 15, as in Debian 12."}, \
     {"pg-data-dir", CLI_TEXT, "path", "PostgreSQL's data directory in a new cluster. Default: /var/lib/postgresql/SCOPE."}, \
     {"rest-port", CLI_TEXT, "port", "Port of Patroni's REST API. Default: 8008, or the next free one for a new cluster."}, \
-    {"early-failover", CLI_OPTIONAL, "seconds", "Silence of the primary's host after which a new cluster fails over, or 0 for the whole ttl. Default: 18."}, \
+    {"early-failover", CLI_OPTIONAL, "seconds", "Silence of the primary's host after which a new cluster fails over, or 0 for the whole ttl. Default: 19."}, \
     {"dbname", CLI_TEXT, "name,...", "Databases of that cluster, for PgBouncer. Default: the scope."}, \
     {"replica-port", CLI_TEXT, "port,...", "Ports under which the database hosts of this command define the service db-replica. Default: those of the cluster's other hosts."}, \
     {"coordinator", CLI_TEXT, "name,...", "With Citus, the database hosts of this command that belong to group 0."}, \

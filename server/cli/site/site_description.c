@@ -33,7 +33,7 @@ static const struct attribute {
     {"cluster", "pg_version", JSON_INTEGER, "17"},
     {"cluster", "pg_data_dir", JSON_STRING, "/var/lib/postgresql/shop"},
     {"cluster", "rest_port", JSON_INTEGER, "8008"},
-    {"cluster", "early_failover", JSON_INTEGER, "18"},
+    {"cluster", "early_failover", JSON_INTEGER, "19"},
     {"cluster", "tls_names", JSON_ARRAY, "[\"shop.example.com\"]"},
     {"cluster", "networks", JSON_ARRAY, "[\"10.0.5.0/24\"]"},
     {"cluster", "max_connections", JSON_INTEGER, "200"},

@@ -8,6 +8,8 @@
 #define HOOK "proconsul fence hook "
 #define GUIDE "docs/how-to/upgrade-cluster.md#add-the-fence"
 
+enum { PG_VERSION_MIN = 12 };
+
 bool site_is_fenced(const json_t *cluster)
 {
     return site_configures_patroni(cluster) && json_is_true(json_object_get(cluster, "fence"));
@@ -56,10 +58,10 @@ static struct patroni_config dynamic_config(struct site *site, const struct site
     return patroni_config_parse(json_slice(site_keep_buffer(site, &text)));
 }
 
-static bool has_delay(const struct site_member *member)
+static double delay_s(const struct site_member *member)
 {
     return json_number_value(
-               site_lookup(member->settings, "bootstrap.dcs.proconsul.early_failover")) > 0;
+        site_lookup(member->settings, "bootstrap.dcs.proconsul.early_failover"));
 }
 
 /* Leaves out a delay that cannot apply, because `status` would warn of it. */
@@ -67,7 +69,7 @@ static void fit_delay(struct site *site, const struct site_member *member,
                       const struct patroni_config *config)
 {
     json_t *dcs = site_lookup(member->settings, "bootstrap.dcs");
-    const bool asked = has_delay(member);
+    const bool asked = delay_s(member) > 0;
 
     if (config->failsafe != TRISTATE_YES) {
         site_note(site, site_format(site,
@@ -80,6 +82,12 @@ static void fit_delay(struct site *site, const struct site_member *member,
                                     "%s is fenced, but a failover waits for the whole ttl, because "
                                     "its local settings turn synchronous_mode off. To confirm "
                                     "that, set early_failover = 0.",
+                                    member->scope));
+    } else if (asked && delay_s(member) * 1000 >= patroni_fence_settings(config, 0).long_ms) {
+        site_note(site, site_format(site,
+                                    "%s is fenced, but a failover waits for the whole ttl, because "
+                                    "early_failover is not below ttl minus loop_wait. Lower it, or "
+                                    "set it to 0.",
                                     member->scope));
     } else {
         return;
@@ -227,6 +235,10 @@ static bool member_check(struct site *site, const struct site_member *member)
     if (setting(site, member, "postgresql.data_dir")[0] != '/') {
         return refuse(site, member, "an absolute path in postgresql.data_dir");
     }
+    /* Older versions ignore standby.signal. */
+    if (site_number(member->cluster, "pg_version", SITE_DEFAULT_PG_VERSION) < PG_VERSION_MIN) {
+        return refuse(site, member, "PostgreSQL 12 or later");
+    }
     if (setting(site, member, "name")[0] == '\0' || setting(site, member, "scope")[0] == '\0') {
         return refuse(site, member, "the member's name and scope");
     }
@@ -256,7 +268,7 @@ static void add_file(struct site *site, const struct site_member *member, const 
 bool site_add_fence(struct site *site, const struct site_member *member)
 {
     if (!site_is_fenced(member->cluster)) {
-        if (has_delay(member)) {
+        if (delay_s(member) > 0) {
             site_note(site,
                       site_format(site,
                                   "%s has early_failover, which needs the fence. Without it, a "

@@ -34,7 +34,7 @@ enum {
 enum { SITE_TTL_S = 40, SITE_RETRY_TIMEOUT_S = 10, SITE_REST_THREADS = 64 };
 /* A new cluster's early_failover. With those settings, Patroni has by then demoted a primary that
  * is cut off, so the fence stops none that Patroni would have kept. */
-enum { SITE_FENCE_DELAY_S = 18 };
+enum { SITE_FENCE_DELAY_S = 19 };
 
 struct site {
     const struct cli_call *call;

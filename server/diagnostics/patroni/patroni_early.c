@@ -75,7 +75,10 @@ static enum patroni_early early_short_state(const struct patroni_cluster *cluste
     if (!cluster->held) {
         return PATRONI_EARLY_NO_PRIMARY;
     }
-    return !off && early_record_is_armed(cluster) ? PATRONI_EARLY_ARMED : PATRONI_EARLY_NOT_FENCED;
+    /* The members wait for the TTL if the owner's fence has died. */
+    return !off && cluster->health->fencing != FENCING_STALE && early_record_is_armed(cluster)
+               ? PATRONI_EARLY_ARMED
+               : PATRONI_EARLY_NOT_FENCED;
 }
 
 enum patroni_early patroni_early_state(const struct patroni_cluster *cluster)

@@ -214,7 +214,7 @@ class Week:
         recommended = yaml.safe_load((self.files / "recommended-dcs.yml").read_text())
         parameters = member.dcs_settings["postgresql"]["parameters"]
         parameters |= recommended.pop("postgresql")["parameters"]
-        member.dcs_settings |= recommended | {"proconsul": {"early_failover": 18}}
+        member.dcs_settings |= recommended | {"proconsul": {"early_failover": 19}}
         member.fence.enabled = True
         return member
 

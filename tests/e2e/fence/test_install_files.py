@@ -157,6 +157,16 @@ def test_refusals(tmp_path, message):
     assert "SECRET" not in str(refusal.value)
 
 
+def test_a_postgresql_that_ignores_standby_signal_is_refused(tmp_path):
+    script.check_version(str(tmp_path))
+    (tmp_path / "PG_VERSION").write_text("12\n")
+    script.check_version(str(tmp_path))
+    for version in "9.6", "11":
+        (tmp_path / "PG_VERSION").write_text(version + "\n")
+        with pytest.raises(script.Refusal, match="needs PostgreSQL 12 or later"):
+            script.check_version(str(tmp_path))
+
+
 def test_a_generated_file_is_refused_but_not_a_pasted_part(tmp_path):
     command = [BINARY, "site", "create", "-server", "db1=10.0.0.1", "-database", "db1"]
     subprocess.run([*command, "-scope", "shop"], cwd=tmp_path, check=True, capture_output=True)

@@ -59,7 +59,7 @@ def test_each_member_of_a_new_cluster_gets_a_file_and_the_hook(shop):
             "token": settings["consul"]["token"],
             "http_addr": "127.0.0.1:8500",
         }
-        assert settings["postgresql"]["pre_promote"] == HOOK and delay(shop) == 18
+        assert settings["postgresql"]["pre_promote"] == HOOK and delay(shop) == 19
     second = fence(shop, scope="second")
     assert (second["prefix"], second["listen"]) == ("service/second", "0.0.0.0:8009")
     assert second["key"] != key and "pre_promote" not in shop.read("dynamic-shop.json")
@@ -144,11 +144,21 @@ def test_the_hook_has_the_long_delay_of_the_local_timeouts(shop):
 def test_a_delay_that_cannot_apply_is_named_and_left_out(shop, mode, note):
     assert note in with_local(shop, {mode: False})
     assert delay(shop) is None and config(shop)["postgresql"]["pre_promote"] == HOOK
-    shop.edit("early_failover = 18", "early_failover = 0")
+    shop.edit("early_failover = 19", "early_failover = 0")
     assert (note in shop.run("generate")) == (mode == "failsafe_mode")
 
 
-@pytest.mark.parametrize("value, seconds", [("", 18), ("=6", 6), ("=0", 0), ("=false", 0)])
+def test_a_delay_that_is_no_shorter_than_the_long_one_is_named_and_left_out(shop):
+    shop.edit("early_failover = 19", "early_failover = 37")
+    assert "not below ttl minus loop_wait" in shop.run("generate") and delay(shop) is None
+
+
+def test_a_postgresql_that_ignores_standby_signal_is_refused(shop):
+    shop.edit("  fence = true\n", "  fence = true\n  pg_version = 11\n")
+    assert "PostgreSQL 12 or later" in shop.refuse("generate")
+
+
+@pytest.mark.parametrize("value, seconds", [("", 19), ("=6", 6), ("=0", 0), ("=false", 0)])
 def test_the_option_sets_the_delay(tmp_path, value, seconds):
     directory = Directory(tmp_path)
     directory.run(SHOP + " -early-failover" + value)
@@ -192,7 +202,7 @@ def test_an_existing_cluster_opts_in_and_keeps_its_timing(shop):
     output = shop.run("generate")
     assert "disable --now proconsul-fence@shop" in action(output)
     assert "shop has early_failover, which needs the fence" in output
-    shop.edit("  early_failover = 18\n", "")
+    shop.edit("  early_failover = 19\n", "")
     output = shop.run("generate")
     assert "shop lacks fence = true" in output and "needs the fence" not in output
     assert not re.search("fence|pre_promote", str(tree(shop.path / "hosts")))

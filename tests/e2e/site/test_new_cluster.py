@@ -68,7 +68,7 @@ def start_cluster(request):
             member.name = member.extra["name"]
             member.start()
         require("a primary and a synchronous standby", lambda: standby(cluster))
-        cluster.wait_fenced(delay_ms=18000, early=True)
+        cluster.wait_fenced(delay_ms=19000, early=True)
         yield cluster, app
 
 

@@ -55,7 +55,7 @@ def test_a_new_cluster_has_the_recommended_settings(shop):
     assert parameters["tcp_keepalives_idle"] + probes == 120
     for key in "pg_hba", "use_unix_socket", "use_unix_socket_repl":
         assert whole["bootstrap"]["dcs"]["postgresql"].pop(key)
-    recommended |= {"synchronous_mode": True, "proconsul": {"early_failover": 18}}
+    recommended |= {"synchronous_mode": True, "proconsul": {"early_failover": 19}}
     assert whole["bootstrap"]["dcs"] == recommended
     assert {"locale": "C.UTF-8"} in whole["bootstrap"]["initdb"]
     assert whole["restapi"].items() > part.pop("restapi").items() and whole.items() > part.items()

@@ -8,7 +8,7 @@ import pytest
 from harness import Site, wait_for
 from harness.acl import grant
 from harness.topics.browser import Browser
-from harness.topics.doctor import findings, remove
+from harness.topics.doctor import findings, finds, remove
 from harness.topics.patroni_records import (
     EARLY_FAILOVER,
     LEADER,
@@ -52,7 +52,7 @@ def test_only_doctor_warns_of_a_cluster_that_never_asked_for_a_fence(server):
     primary, replica = healthy(server, "plain", failsafe_mode=True)
     assert cluster_of(primary)["Status"] == "ok"
     assert "Fence: no-record. No fence on pg1 has" in status(server, "plain")[1]
-    finding = findings(server, ())["patroni-unfenced"]
+    finding = finds(server, "patroni-unfenced", exactly=False)["patroni-unfenced"]
     assert finding["Severity"] == "warning" and "`proconsul fence install`" in finding["Advice"]
     page = server.cli("runbook", "fence").stdout
     assert finding["Runbook"] == "docs/runbooks/fence.md" and "is not fully fenced" in page
@@ -65,6 +65,16 @@ def test_only_doctor_warns_of_a_cluster_that_never_asked_for_a_fence(server):
     assert "patroni-unfenced" not in findings(server, ())
     assert "has a current record. The delay is 37 s." in status(server, "plain")[1]
     assert "would end the lock" not in status(server, "plain")[1]
+
+    primary.write("kv/service/plain/config", **EARLY_FAILOVER)
+    primary.own_fence(["pg2"])
+    assert "early-failover-not-armed" not in finds(server, "early-failover-armed", exactly=False)
+    primary.write(
+        "kv/service/plain/config", **EARLY_FAILOVER | {"proconsul": {"early_failover": 1}}
+    )
+    found = finds(server, "early-failover-not-armed", exactly=False)
+    assert "invalid-delay" in found["early-failover-not-armed"]["Summary"]
+    assert "early-failover-armed" not in found
     remove(primary, replica)
 
 

@@ -31,7 +31,7 @@ ID = "11111111-2222-3333-4444-555555555555"
 LOCAL = """agent, completion, exec, keygen, login, logout, manual, operator log dump,
     operator log verify, site add, site create, site generate, site reissue, site remove,
     site revoke, site rotate, tls ca create, tls cert create, troubleshoot ports, validate,
-    runbook, version"""
+    runbook, version, fence, fence hook, fence install, fence remove"""
 FROM_FILES = """snapshot decode, snapshot inspect, operator snapshot dump,
     operator snapshot verify"""
 # Apart from errors, these print only their arguments, IDs, numbers and the servers' settings.
@@ -320,7 +320,8 @@ def test_no_command_drops_a_stray_word_or_the_options_after_it(tmp_path, dice):
         env = os.environ | {"CONSUL_HTTP_ADDR": address}
         lines = ["services register -port=80 web.json", "maint -enable -reason new disk -service x"]
         lines.append("operator autopilot set-config -cleanup-dead-servers false -min-quorum 3")
-        for name in sorted(set(commands()) - names(lists + ", login, logout")):
+        # The fence's hook only warns, because a failure would block the promotion.
+        for name in sorted(set(commands()) - names(lists + ", login, logout, fence hook")):
             usage = run_program([BINARY, *name.split(), "-h"]).stdout.partition("\n")[0]
             wanted = [word for word in usage.split()[2 + len(name.split()) :] if "-" not in word]
             words = ["x" for word in wanted if word != "[options]"]

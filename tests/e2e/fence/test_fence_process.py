@@ -32,7 +32,7 @@ key_prefix "service/" { policy = "write" }
 POSTGRES = "import signal, time; signal.signal(signal.SIGQUIT, signal.SIG_IGN); time.sleep(600)"
 
 
-class Member:
+class ImitatedMember:
     def __init__(self, cluster, name):
         site = cluster.site
         self.name, self.cluster = name, cluster
@@ -93,7 +93,9 @@ class Cluster:
         self.program = BINARY if all_can_run(BINARY) else site.dir + "/proconsul"
         if not os.path.exists(self.program):
             shutil.copy(BINARY, self.program)
-        self.primary, self.replica = self.members = Member(self, "a"), Member(self, "b")
+        self.primary, self.replica = self.members = ImitatedMember(self, "a"), ImitatedMember(
+            self, "b"
+        )
         self.postgres = self.primary.run_primary()
 
     def put(self, key, value, query=""):

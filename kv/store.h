@@ -132,7 +132,8 @@ enum store_topic {
     STORE_TOPIC_AGENT_CA,  /* The CAs for agents' certificates; the key is empty. */
     STORE_TOPIC_QUERY,     /* All prepared queries; the key is empty. */
     STORE_TOPIC_MIGRATION, /* The record of a migration from Consul; the key is empty. */
-    /* The ties or claims of a Patroni cluster; the key is its leader key, or empty for all. */
+    /* The ties or claims of a Patroni cluster; the key is its leader key, or empty for all. The key
+     * "*" stands for the servers' permission of early failover. */
     STORE_TOPIC_PATRONI,
     STORE_TOPIC_SERVICE_TIE, /* The ties of a service's instances; the key is its lower-case name.
                               */

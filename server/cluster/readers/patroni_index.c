@@ -9,6 +9,7 @@
 
 #include "kv/util/hash.h"
 #include "kv/util/macros.h"
+#include "server/state/early/early.h"
 #include "server/state/patroni/patroni_fence.h"
 #include "server/state/patroni/patroni_read.h"
 
@@ -332,6 +333,10 @@ static void index_on_change(struct watch_observer *observer, enum store_topic to
     }
     if (topic == STORE_TOPIC_PATRONI && key.size == 0) {
         patroni_index_reset(index);
+        touched = true;
+    } else if (topic == STORE_TOPIC_PATRONI && slice_equal(key, EARLY_SITE)) {
+        /* A reset would hide the clusters for a moment, and forget how long their states last. */
+        patroni_index_discard_results(index);
         touched = true;
     } else if (index->search_phase != SEARCH_UNUSED) {
         touched |= index_touch_topic(index, topic, key);

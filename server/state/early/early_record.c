@@ -96,8 +96,7 @@ void early_record_apply(const struct primary_write *write, const struct early_re
         early_record_encode(&value, record);
         store_put_buffer(write->txn, STORE_PRIMARY, at, &value);
     }
-    store_note(write->txn, STORE_TOPIC_PATRONI,
-               slice_equal(record->key, EARLY_SITE) ? SLICE_EMPTY : record->key);
+    store_note(write->txn, STORE_TOPIC_PATRONI, record->key);
     wake_agents(write, record->key);
 }
 

@@ -251,8 +251,8 @@ def test_locks_begins_with_those_that_have_changed_hands(server):
 
 
 def test_a_stopped_replica_is_shown_before_it_becomes_a_warning(server):
-    healthy(server, "billing", **SETTINGS)
-    healthy(server, "shop", **SETTINGS)
+    for scope, listed in ("billing", ["pg2"]), ("shop", ["pg2", "pg3"]):
+        healthy(server, scope, **SETTINGS)[0].own_fence(listed, delay_ms=300000, early=False)
     stopped = MemberRecords(server, "shop", 3)
     stopped.report("replica", **REPLICA)
     with Browser(server) as page:

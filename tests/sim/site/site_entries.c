@@ -201,6 +201,8 @@ static void change_and_read(const struct buffer *backup)
         check_current("GET", "/v1/kv/app/own/lock?consistent");
         check_current("PUT", renewal);
         await_threads();
+        /* Slow entries without a break would make a server unfit, and fail its requests. */
+        thread_sleep(ENTRY_TIME_MAX);
     }
     slow = SLOW_NONE;
 }

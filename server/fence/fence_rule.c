@@ -772,7 +772,7 @@ void fence_resume(struct fence *fence, uint64_t now_ms)
     fence->request = FENCE_IDLE;
     fence->outdated = true;
     fence_on_hook(fence, false, now_ms);
-    /* Patroni may have promoted this member again since, so the reason must be found anew. */
+    /* Patroni may have promoted this member while no fence ran, so a saved stop is discarded. */
     fence->ending = PATRONI_FENCE_END_UNKNOWN;
     fence->stopping = fence->stopped = false;
     fence->postgres = FENCE_POSTGRES_UNKNOWN;

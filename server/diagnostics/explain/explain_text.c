@@ -79,7 +79,8 @@ static const char *const summaries[JOURNAL_KINDS] = {
 
 static const char fence_advice[] =
     "PostgreSQL on {Status} may still accept writes. Check that it is stopped or read-only. The "
-    "warning ends when {Status} reports again, or with `proconsul operator patroni dismiss`.";
+    "warning ends when {Status} reports again, when its fence confirms a stop, or with "
+    "`proconsul operator patroni dismiss`.";
 
 static const struct diagnosis causes[JOURNAL_CAUSES] = {
     [JOURNAL_DESTROYED] = {NULL, "a client destroyed the session", NULL},

@@ -25,6 +25,19 @@ struct config *cli_load_config(int argc, char **argv, bool starts, const char *p
 
 /* The top-level commands, defined in cli_commands.c. */
 extern const struct cli_command cli_commands[];
+/* The options of `status`, which is also a subcommand of `operator patroni`. */
+extern const struct cli_option cli_status_options[];
+
+/* Ends a table of commands or options. */
+#define CLI_END {0}
+
+/* Subcommands, defined in cli_commands_data.c and cli_commands_operator.c. */
+extern const struct cli_command cli_catalog_commands[];
+extern const struct cli_command cli_kv_commands[];
+extern const struct cli_command cli_services_commands[];
+extern const struct cli_command cli_session_commands[];
+extern const struct cli_command cli_operator_commands[];
+extern const struct cli_command cli_snapshot_commands[];
 
 /* The subcommands of `acl` and `tls`, defined in cli_acl.c and cli_tls.c. */
 extern const struct cli_command cli_acl_commands[];

@@ -1,95 +1,10 @@
-/* The tables of commands, with their options and help texts. The usage lines match Consul's. */
+/* The table of top-level commands, with their options and help texts. The usage lines match
+ * Consul's. The larger groups of subcommands have files of their own. */
 
 #include "server/cli/cli.h"
 #include "server/cli/cli_guard.h"
 #include "server/cli/migrate/cli_migrate.h"
 #include "server/cli/site/cli_site.h"
-
-#define CLI_END {0}
-
-static const struct cli_option table_options[] = {CLI_FORMAT, CLI_END};
-
-/* --- kv --- */
-
-static const struct cli_option kv_get_options[] = {
-    {"base64", CLI_SWITCH, NULL, "Prints values in base64."},
-    {"detailed", CLI_SWITCH, NULL, "Also prints the flags, session and indexes."},
-    {"keys", CLI_SWITCH, NULL, "Prints only key names, up to the next separator."},
-    {"recurse", CLI_SWITCH, NULL, "Applies to all keys that begin with the prefix."},
-    {"separator", CLI_TEXT, NULL,
-     "Separator for -keys. An empty separator lists every key in full. Default: \"/\"."},
-    CLI_END,
-};
-static const struct cli_option kv_put_options[] = {
-    {"acquire", CLI_SWITCH, NULL, "Acquires the lock on the key. Requires -session."},
-    {"base64", CLI_SWITCH, NULL, "Decodes DATA from base64."},
-    {"cas", CLI_SWITCH, NULL,
-     "Writes only if the key's ModifyIndex equals -modify-index. Without an index, or with 0, the "
-     "key must not exist."},
-    {"flags", CLI_UINT, NULL, "Application-defined number to store with the value."},
-    {"modify-index", CLI_UINT, NULL, "Expected ModifyIndex of the key, for -cas."},
-    {"release", CLI_SWITCH, NULL, "Releases the lock on the key. Requires -session."},
-    {"session", CLI_TEXT, "id", "Session to use with -acquire or -release."},
-    CLI_GUARD_FORCE,
-    CLI_END,
-};
-static const struct cli_option kv_delete_options[] = {
-    {"cas", CLI_SWITCH, NULL, "Deletes only if the key's ModifyIndex equals -modify-index."},
-    {"modify-index", CLI_UINT, NULL, "Expected ModifyIndex of the key, for -cas."},
-    {"recurse", CLI_SWITCH, NULL, "Applies to all keys that begin with the prefix."},
-    CLI_GUARD_FORCE,
-    CLI_END,
-};
-static const struct cli_option kv_import_options[] = {
-    {"prefix", CLI_TEXT, NULL, "Imports the keys below this prefix."},
-    CLI_GUARD_FORCE,
-    CLI_END,
-};
-static const struct cli_command kv_commands[] = {
-    {.name = "delete",
-     .synopsis = "Deletes a key, or all keys with a prefix",
-     .arguments = "[options] KEY_OR_PREFIX",
-     .about = "The command refuses to harm a running Patroni cluster. Check that no "
-              "other program uses the keys. Only a backup can bring them back.",
-     .examples = "kv delete -recurse service/old-cluster/",
-     .options = kv_delete_options,
-     .arguments_max = 1,
-     .run = cli_kv_delete},
-    {.name = "export",
-     .synopsis = "Exports all keys with a prefix as JSON",
-     .arguments = "[options] [PREFIX]",
-     .examples = "kv export service/ > backup.json",
-     .arguments_max = 1,
-     .run = cli_kv_export},
-    {.name = "get",
-     .synopsis = "Prints values or keys",
-     .arguments = "[options] [KEY_OR_PREFIX]",
-     .examples = "kv get service/pg-ha-cluster/leader\nkv get -recurse service/pg-ha-cluster",
-     .options = kv_get_options,
-     .arguments_max = 1,
-     .run = cli_kv_get},
-    {.name = "import",
-     .synopsis = "Imports keys from the output of `kv export`",
-     .arguments = "[options] [DATA]",
-     .about = "DATA is a JSON string, @FILE to read a file, or - to read standard input. Of a "
-              "running Patroni cluster's keys, the command changes only config.",
-     .examples = "kv import @backup.json",
-     .options = kv_import_options,
-     .arguments_max = 1,
-     .run = cli_kv_import},
-    {.name = "put",
-     .synopsis = "Writes a value, or acquires or releases a lock",
-     .arguments = "[options] KEY [DATA]",
-     .about =
-         "DATA is the value, @FILE to read a file, or - to read standard input. If DATA is "
-         "omitted, the value is empty. Of a running Patroni cluster's keys, the command changes "
-         "only config.",
-     .examples = "kv put config/limit 5\nkv put config/file @limits.json",
-     .options = kv_put_options,
-     .arguments_max = CLI_ARGUMENTS_ANY,
-     .run = cli_kv_put},
-    CLI_END,
-};
 
 /* --- fence --- */
 
@@ -150,363 +65,6 @@ static const struct cli_command fence_commands[] = {
      .local = true,
      .arguments_max = 1,
      .run = cli_fence_remove},
-    CLI_END,
-};
-
-/* --- catalog, session --- */
-
-static const struct cli_option catalog_nodes_options[] = {
-    CLI_FORMAT,
-    {"detailed", CLI_SWITCH, NULL, "Also prints full IDs, tagged addresses and metadata."},
-    {"filter", CLI_TEXT, "expression", "Lists only nodes that match the filter expression."},
-    {"near", CLI_TEXT, "node",
-     "Sorts by round-trip time from this node. Use _agent for the agent's own node."},
-    {"node-meta", CLI_PAIR, NULL, "Lists only nodes with this metadata. Can be repeated."},
-    {"service", CLI_TEXT, "name", "Lists only nodes that provide this service."},
-    CLI_END,
-};
-static const struct cli_option catalog_services_options[] = {
-    {"node", CLI_TEXT, "id or name", "Lists only services on this node."},
-    {"node-meta", CLI_PAIR, NULL,
-     "Lists only services on nodes with this metadata. Can be repeated."},
-    {"tags", CLI_SWITCH, NULL, "Also prints the tags of each service."},
-    CLI_END,
-};
-static const struct cli_command catalog_commands[] = {
-    {.name = "datacenters",
-     .synopsis = "Lists the datacenters",
-     .examples = "catalog datacenters",
-     .run = cli_catalog_datacenters},
-    {.name = "nodes",
-     .synopsis = "Lists the nodes",
-     .examples = "catalog nodes -service=patroni",
-     .options = catalog_nodes_options,
-     .run = cli_catalog_nodes},
-    {.name = "services",
-     .synopsis = "Lists the services",
-     .examples = "catalog services -tags",
-     .options = catalog_services_options,
-     .run = cli_catalog_services},
-    CLI_END,
-};
-static const struct cli_option session_list_options[] = {
-    CLI_FORMAT,
-    {"node", CLI_TEXT, "name", "Lists only the sessions of this node."},
-    CLI_END,
-};
-static const struct cli_option services_register_options[] = {
-    {"name", CLI_TEXT, NULL, "Name of the service."},
-    {"id", CLI_TEXT, NULL, "ID of the service. Default: the service name."},
-    {"address", CLI_TEXT, NULL, "Address of the service. Default: the node's address."},
-    {"port", CLI_UINT, NULL, "Port of the service."},
-    {"tag", CLI_TEXT, NULL, "Tag to add to the service. Can be repeated."},
-    {"meta", CLI_PAIR, NULL, "Metadata to add to the service. Can be repeated."},
-    {"tagged-address", CLI_PAIR, "name=host[:port]",
-     "Additional address of the service. Can be repeated."},
-    {"kind", CLI_TEXT, NULL, "Accepted for compatibility. Proconsul has no service mesh."},
-    CLI_GUARD_FORCE,
-    CLI_END,
-};
-static const struct cli_option services_deregister_options[] = {
-    {"id", CLI_TEXT, NULL, "ID of the service to deregister. Use instead of FILE."},
-    CLI_GUARD_FORCE,
-    CLI_END,
-};
-static const struct cli_command services_commands[] = {
-    {.name = "deregister",
-     .synopsis = "Deregisters services from the local agent",
-     .arguments = "[options] [FILE...]",
-     .about = "The command refuses to take the name of a running Patroni primary. Check that no "
-              "client needs the other instances, because they disappear from DNS.",
-     .options = services_deregister_options,
-     .arguments_max = CLI_ARGUMENTS_ANY,
-     .examples = "services deregister -id=web",
-     .run = cli_services_deregister},
-    {.name = "register",
-     .synopsis = "Registers services with the local agent",
-     .arguments = "[options] [FILE...]",
-     .about = "FILE contains service definitions in JSON or HCL, in the same format as a "
-              "configuration file.",
-     .examples = "services register -name=web -port=80\nservices register web.json",
-     .options = services_register_options,
-     .arguments_max = CLI_ARGUMENTS_ANY,
-     .run = cli_services_register},
-    CLI_END,
-};
-static const struct cli_command session_commands[] = {
-    {.name = "destroy",
-     .synopsis = "Destroys a session and releases its locks",
-     .arguments = "[options] ID",
-     .about = "Check whose session it is. A Patroni primary that loses its lock can be demoted.",
-     .arguments_max = 1,
-     .examples = "session destroy adf4238a-882b-9ddc-4a9d-5b6758e4159e",
-     .run = cli_session_destroy},
-    {.name = "list",
-     .synopsis = "Lists the active sessions",
-     .options = session_list_options,
-     .examples = "session list -node=db-1",
-     .run = cli_session_list},
-    CLI_END,
-};
-
-/* --- operator --- */
-
-static const struct cli_option autopilot_options[] = {
-    {"cleanup-dead-servers", CLI_SWITCH, NULL,
-     "Removes failed servers automatically when replacements join."},
-    {"last-contact-threshold", CLI_TEXT, "duration",
-     "Time without contact after which a server is considered unhealthy."},
-    {"max-trailing-logs", CLI_TEXT, "uint",
-     "Number of log entries that a server can lag before it is considered unhealthy."},
-    {"min-quorum", CLI_TEXT, "uint",
-     "Minimum number of servers to keep when removing failed servers."},
-    {"server-stabilization-time", CLI_TEXT, "duration",
-     "Time that a new server must stay healthy before it becomes a voter."},
-    {"redundancy-zone-tag", CLI_TEXT, NULL, "Stored, but has no effect (Consul Enterprise only)."},
-    {"disable-upgrade-migration", CLI_SWITCH, NULL,
-     "Stored, but has no effect (Consul Enterprise only)."},
-    {"upgrade-version-tag", CLI_TEXT, NULL, "Stored, but has no effect (Consul Enterprise only)."},
-    CLI_END,
-};
-static const struct cli_option autopilot_state_options[] = {CLI_FORMAT, CLI_END};
-static const struct cli_command autopilot_commands[] = {
-    {.name = "get-config",
-     .synopsis = "Shows the autopilot configuration",
-     .examples = "operator autopilot get-config",
-     .run = cli_autopilot_get},
-    {.name = "set-config",
-     .synopsis = "Changes the autopilot configuration",
-     .options = autopilot_options,
-     .examples = "operator autopilot set-config -min-quorum=5",
-     .run = cli_autopilot_set},
-    {.name = "state",
-     .synopsis = "Shows the health and the role of each server",
-     .options = autopilot_state_options,
-     .examples = "operator autopilot state",
-     .run = cli_autopilot_state},
-    CLI_END,
-};
-static const struct cli_option raft_remove_options[] = {
-    {"address", CLI_TEXT, "host:port", "Address of the server to remove, as shown by list-peers."},
-    {"id", CLI_TEXT, NULL, "Node ID of the server to remove. Use instead of -address."},
-    CLI_END,
-};
-static const struct cli_option raft_transfer_options[] = {
-    {"id", CLI_TEXT, NULL, "Node ID of the new leader. Default: the most up-to-date server."},
-    CLI_END,
-};
-static const struct cli_command raft_commands[] = {
-    {.name = "list-peers",
-     .synopsis = "Lists the Raft peers with their state and voter status",
-     .options = table_options,
-     .examples = "operator raft list-peers -stale",
-     .run = cli_raft_list_peers},
-    {.name = "remove-peer",
-     .synopsis = "Removes a permanently failed server from the Raft configuration",
-     .about = "Check that the server is down and will not return, because it loses its vote.",
-     .options = raft_remove_options,
-     .examples = "operator raft remove-peer -address=10.0.0.3:8300",
-     .run = cli_raft_remove_peer},
-    {.name = "transfer-leader",
-     .synopsis = "Transfers Raft leadership to another server",
-     .options = raft_transfer_options,
-     .examples = "operator raft transfer-leader",
-     .run = cli_raft_transfer_leader},
-    CLI_END,
-};
-static const struct cli_option directory_options[] = {
-    {"data-dir", CLI_TEXT, "path", "The server's data directory (data_dir)."},
-    CLI_END,
-};
-static const char directory_about[] =
-    "Reads the data directory without contacting a server, and changes nothing. The exit status is "
-    "0 if the data is intact, and 1 if anything is corrupt or missing.";
-static const struct cli_command log_commands[] = {
-    {.name = "dump",
-     .synopsis = "Verifies the Raft log and prints every record",
-     .arguments = "-data-dir=DIR",
-     .about = directory_about,
-     .options = directory_options,
-     .local = true,
-     .examples = "operator log dump -data-dir=/var/lib/proconsul",
-     .run = cli_log_inspect},
-    {.name = "verify",
-     .synopsis = "Verifies the Raft log with the checks that a server runs at startup",
-     .arguments = "-data-dir=DIR",
-     .about = directory_about,
-     .options = directory_options,
-     .local = true,
-     .examples = "operator log verify -data-dir=/var/lib/proconsul",
-     .run = cli_log_inspect},
-    CLI_END,
-};
-static const struct cli_command state_commands[] = {
-    {.name = "dump",
-     .synopsis = "Prints every record of the newest snapshot, or of FILE",
-     .arguments = "-data-dir=DIR [FILE]",
-     .about = directory_about,
-     .options = directory_options,
-     .local = true,
-     .arguments_max = 1,
-     .examples = "operator snapshot dump -data-dir=/var/lib/proconsul",
-     .run = cli_state_inspect},
-    {.name = "verify",
-     .synopsis = "Verifies every snapshot in the data directory, or only FILE",
-     .arguments = "-data-dir=DIR [FILE]",
-     .about = directory_about,
-     .options = directory_options,
-     .local = true,
-     .arguments_max = 1,
-     .examples = "operator snapshot verify -data-dir=/var/lib/proconsul",
-     .run = cli_state_inspect},
-    CLI_END,
-};
-static const struct cli_option usage_options[] = {
-    {"billable", CLI_SWITCH, NULL, "Prints only the counts of ordinary services."},
-    {"connect", CLI_SWITCH, NULL,
-     "Prints only the counts of the service mesh, which are always 0."},
-    {"all-datacenters", CLI_SWITCH, NULL,
-     "Accepted for compatibility. Only one datacenter is counted."},
-    CLI_END,
-};
-static const struct cli_command usage_commands[] = {
-    {.name = "instances",
-     .synopsis = "Counts services and their instances",
-     .options = usage_options,
-     .examples = "operator usage instances -billable",
-     .run = cli_usage_instances},
-    CLI_END,
-};
-static const struct cli_option patroni_dismiss_options[] = {
-    {"lost-member", CLI_SWITCH, NULL,
-     "Accepts that MEMBER has left the cluster. Without it, MEMBER is a former primary."},
-    {"no-replica", CLI_SWITCH, NULL,
-     "Accepts that the cluster has no replica. Use instead of MEMBER."},
-    {"no-service", CLI_SWITCH, NULL,
-     "Accepts that the cluster has no service in DNS. Use instead of MEMBER."},
-    CLI_END,
-};
-static const struct cli_command patroni_commands[] = {
-    {.name = "dismiss",
-     .synopsis = "Ends a warning about a member that will not report again",
-     .arguments = "[options] CLUSTER [MEMBER]",
-     .about = "CLUSTER is a scope, NAMESPACE/SCOPE or a leader key. "
-              "First make sure that PostgreSQL on that member is stopped or read-only. The token "
-              "needs write access to the cluster's keys. See docs/reference/patroni-status.md.",
-     .options = patroni_dismiss_options,
-     .arguments_max = 2,
-     .examples = "operator patroni dismiss billing db-3",
-     .run = cli_patroni_dismiss},
-    {.name = "status",
-     .synopsis = "Is another name for the command status",
-     .arguments = "[options] [CLUSTER]",
-     .options = table_options,
-     .arguments_max = 1,
-     .examples = "operator patroni status",
-     .everyday = true,
-     .report = true,
-     .monitors = true,
-     .run = cli_status},
-    CLI_END,
-};
-static const struct cli_command operator_commands[] = {
-    {.name = "autopilot",
-     .synopsis = "Configures automatic server management (autopilot)",
-     .arguments = "<subcommand> [options]",
-     .commands = autopilot_commands},
-    {.name = "log",
-     .synopsis = "Inspects the Raft log in a server's data directory",
-     .arguments = "<subcommand> [options]",
-     .commands = log_commands},
-    {.name = "patroni",
-     .synopsis = "Shows the status of the Patroni clusters, and dismisses warnings",
-     .arguments = "<subcommand> [options]",
-     .native = true,
-     .commands = patroni_commands},
-    {.name = "raft",
-     .synopsis = "Lists and removes Raft peers, and transfers leadership",
-     .arguments = "<subcommand> [options]",
-     .commands = raft_commands},
-    {.name = "snapshot",
-     .synopsis = "Inspects the snapshots in a server's data directory",
-     .arguments = "<subcommand> [options]",
-     .commands = state_commands},
-    {.name = "usage",
-     .synopsis = "Shows how much the catalog contains",
-     .arguments = "<subcommand> [options]",
-     .commands = usage_commands},
-    CLI_END,
-};
-
-/* --- snapshot --- */
-
-static const struct cli_option snapshot_restore_options[] = {
-    {"dry-run", CLI_SWITCH, NULL,
-     "Shows the effect on each Patroni cluster, on the ACLs and on the locks, and restores "
-     "nothing."},
-    {"force", CLI_SWITCH, NULL,
-     "Restores the snapshot even if the server fails to back up the current state first."},
-    {"replace-acls", CLI_SWITCH, NULL,
-     "Replaces the site's tokens, policies and roles with the snapshot's. Without it, only a new "
-     "site gets those."},
-    {"without-acls", CLI_SWITCH, NULL,
-     "Restores the snapshot even if this site has weaker ACL settings than the one that saved "
-     "it, or if the snapshot has no tokens to replace this site's."},
-    CLI_END,
-};
-static const struct cli_option snapshot_save_options[] = {
-    {"format", CLI_TEXT, "consul", "Saves in Consul's format, for migrating back to Consul."},
-    {"append-filename", CLI_TEXT, "list",
-     "Comma-separated list of fields to insert before the file extension. The fields are version, "
-     "dc, node and status, and always appear in that order."},
-    CLI_END,
-};
-static const struct cli_option snapshot_inspect_options[] = {
-    {"format", CLI_TEXT, "pretty|json",
-     "Also prints the number and size of the records of each type, in this format."},
-    {"kvdetails", CLI_SWITCH, NULL,
-     "Also prints the number and size of the records of each type and of each key prefix."},
-    {"kvdepth", CLI_TEXT, "int",
-     "Number of path segments by which -kvdetails groups keys. Default: 2."},
-    {"kvfilter", CLI_TEXT, "prefix", "Limits -kvdetails to keys with this prefix."},
-    CLI_END,
-};
-static const struct cli_command snapshot_commands[] = {
-    {.name = "decode",
-     .synopsis = "Prints the records of a snapshot file as JSON",
-     .arguments = "FILE",
-     .about = "Each line of the output is one key, session, catalog record or ACL record. The "
-              "output includes the secrets of tokens.",
-     .local = true,
-     .arguments_max = 1,
-     .examples = "snapshot decode backup.snap",
-     .run = cli_snapshot_inspect},
-    {.name = "inspect",
-     .synopsis = "Shows the contents of a snapshot file without contacting a server",
-     .arguments = "[options] FILE",
-     .options = snapshot_inspect_options,
-     .local = true,
-     .arguments_max = 1,
-     .examples = "snapshot inspect -kvdetails backup.snap",
-     .run = cli_snapshot_inspect},
-    {.name = "restore",
-     .synopsis = "Replaces the servers' state with the contents of a snapshot file",
-     .arguments = "[options] FILE",
-     .about = "The keys that are newer than the snapshot are discarded. A server that has a backup "
-              "directory saves them there first. Otherwise save the current state yourself. See "
-              "docs/how-to/backup.md#restore-a-snapshot.",
-     .arguments_max = 1,
-     .examples = "snapshot restore -dry-run backup.snap\nsnapshot restore backup.snap",
-     .options = snapshot_restore_options,
-     .report = true,
-     .run = cli_snapshot_restore},
-    {.name = "save",
-     .synopsis = "Saves a snapshot of the servers' state to a file",
-     .arguments = "[options] FILE",
-     .examples = "snapshot save backup.snap",
-     .options = snapshot_save_options,
-     .arguments_max = 1,
-     .run = cli_snapshot_save},
     CLI_END,
 };
 
@@ -656,6 +214,7 @@ static const struct cli_option reload_options[] = {
      "Uses the agent's PROCONSUL_RELOAD_SOCKET instead of HTTP. This needs no token."},
     CLI_END,
 };
+const struct cli_option cli_status_options[] = {CLI_FORMAT, CLI_END};
 static const struct cli_option ports_options[] = {
     {"host", CLI_TEXT, NULL, "Name or address of the host to test."},
     {"ports", CLI_TEXT, "list", "Comma-separated list of ports. Default: Consul's default ports."},
@@ -696,7 +255,7 @@ const struct cli_command cli_commands[] = {
     {.name = "catalog",
      .synopsis = "Lists datacenters, nodes and services",
      .arguments = "<subcommand> [options] [args]",
-     .commands = catalog_commands},
+     .commands = cli_catalog_commands},
     {.name = "completion",
      .synopsis = "Prints a shell completion script",
      .arguments = "bash|zsh|fish",
@@ -801,7 +360,7 @@ const struct cli_command cli_commands[] = {
      .synopsis = "Reads and writes the key-value store",
      .arguments = "<subcommand> [options] [args]",
      .examples = "kv get -recurse service/pg-ha-cluster",
-     .commands = kv_commands},
+     .commands = cli_kv_commands},
     {.name = "leave",
      .synopsis = "Makes an agent leave the site and stop",
      .about =
@@ -869,7 +428,7 @@ const struct cli_command cli_commands[] = {
     {.name = "operator",
      .synopsis = "Provides tools for operators",
      .arguments = "<subcommand> [options]",
-     .commands = operator_commands},
+     .commands = cli_operator_commands},
     {.name = "reload",
      .synopsis = "Reloads an agent's configuration",
      .options = reload_options,
@@ -897,12 +456,12 @@ const struct cli_command cli_commands[] = {
     {.name = "services",
      .synopsis = "Registers and deregisters services",
      .arguments = "<subcommand> [options] [args]",
-     .commands = services_commands},
+     .commands = cli_services_commands},
     {.name = "session",
      .synopsis = "Lists and destroys sessions",
      .arguments = "<subcommand> [options] [args]",
      .native = true,
-     .commands = session_commands},
+     .commands = cli_session_commands},
     {.name = "site",
      .synopsis = "Writes the configuration of a secured site and its hosts",
      .native = true,
@@ -910,13 +469,13 @@ const struct cli_command cli_commands[] = {
     {.name = "snapshot",
      .synopsis = "Saves, restores and inspects snapshots of the servers' state",
      .arguments = "<subcommand> [options] [args]",
-     .commands = snapshot_commands},
+     .commands = cli_snapshot_commands},
     {.name = "status",
      .synopsis = "Shows the clusters, the servers and their problems",
      .arguments = "[options] [CLUSTER]",
      .about = "With CLUSTER, it also predicts what Patroni would do if the primary failed. The "
               "exit status is as for doctor. See docs/reference/status.md.",
-     .options = table_options,
+     .options = cli_status_options,
      .arguments_max = 1,
      .examples = "status\nstatus shop",
      .native = true,

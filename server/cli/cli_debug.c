@@ -14,7 +14,7 @@
 #include "kv/util/units.h"
 #include "server/base/redact.h"
 #include "server/cli/cli.h"
-#include "server/cli/cli_child.h"
+#include "server/cli/core/cli_child.h"
 #include "server/cli/core/cli_client.h"
 
 /* Indexes of debug_targets. Those before DEBUG_METRICS are captured once. */

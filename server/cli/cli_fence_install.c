@@ -16,9 +16,9 @@
 #include "server/base/shell.h"
 #include "server/base/text.h"
 #include "server/cli/cli.h"
-#include "server/cli/cli_child.h"
 #include "server/cli/cli_edit.h"
 #include "server/cli/cli_fence_host.h"
+#include "server/cli/core/cli_child.h"
 
 #define INSTALL_DIRECTORY "/etc/patroni"
 #define INSTALL_PREFIX INSTALL_DIRECTORY "/fence-"

@@ -23,8 +23,8 @@
 #include "server/base/url_path.h"
 #include "server/base/wall.h"
 #include "server/cli/cli.h"
-#include "server/cli/cli_child.h"
 #include "server/cli/cli_lock_internal.h"
+#include "server/cli/core/cli_child.h"
 #include "server/cli/core/cli_client.h"
 
 enum {

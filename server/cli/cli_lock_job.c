@@ -10,8 +10,8 @@
 
 #include "kv/util/units.h"
 #include "server/base/wall.h"
-#include "server/cli/cli_child.h"
 #include "server/cli/cli_lock_internal.h"
+#include "server/cli/core/cli_child.h"
 #include "server/cli/core/cli_client.h"
 
 enum {

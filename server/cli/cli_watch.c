@@ -15,7 +15,7 @@
 #include "kv/util/units.h"
 #include "server/base/json.h"
 #include "server/cli/cli.h"
-#include "server/cli/cli_child.h"
+#include "server/cli/core/cli_child.h"
 #include "server/cli/core/cli_client.h"
 #include "server/config/config.h"
 #include "server/daemon/daemon_watch.h"

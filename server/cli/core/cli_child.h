@@ -1,5 +1,5 @@
-#ifndef SERVER_CLI_CLI_CHILD_H
-#define SERVER_CLI_CLI_CHILD_H
+#ifndef SERVER_CLI_CORE_CLI_CHILD_H
+#define SERVER_CLI_CORE_CLI_CHILD_H
 
 /* Child processes of commands, such as a watch handler or the program that `lock` runs. */
 

@@ -1,6 +1,6 @@
 /* Starts child processes that terminate when their parent does. */
 
-#include "server/cli/cli_child.h"
+#include "server/cli/core/cli_child.h"
 
 #include <dirent.h>
 #include <errno.h>

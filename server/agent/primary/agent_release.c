@@ -51,7 +51,7 @@ static void release_on_response(void *context, enum probe_status status, struct 
     uint64_t pause_ms = 0;
 
     release->probe = NULL;
-    if (status == PROBE_CRITICAL && patroni_check_contact(output) == PATRONI_SILENT) {
+    if (status == PROBE_CRITICAL && patroni_check_hangs(output)) {
         release->next = 0;
         pause_ms = RELEASE_REQUEST_MS / 2; /* An error of the network can come at once. */
     }

@@ -329,6 +329,12 @@ enum patroni_contact patroni_body_contact(const struct patroni_report *body)
     return body->state == PATRONI_PG_UNKNOWN ? PATRONI_SILENT : PATRONI_DOWN;
 }
 
+bool patroni_check_hangs(struct slice output)
+{
+    return search(output, "deadline exceeded") != NULL || search(output, "i/o timeout") != NULL ||
+           search(output, "no route to host") != NULL;
+}
+
 enum patroni_contact patroni_check_contact(struct slice output)
 {
     const struct patroni_report body = check_report(output);
@@ -336,11 +342,19 @@ enum patroni_contact patroni_check_contact(struct slice output)
     if (body.text.size > 0) {
         return patroni_body_contact(&body);
     }
-    if (search(output, "deadline exceeded") != NULL || search(output, "i/o timeout") != NULL ||
-        search(output, "no route to host") != NULL) {
+    /* A Patroni that dies during a request ends the connection, but so may one that runs. */
+    if (patroni_check_hangs(output) || search(output, "connection reset") != NULL ||
+        search(output, "broken pipe") != NULL || search(output, "EOF") != NULL) {
         return PATRONI_SILENT;
     }
     return search(output, "connection refused") != NULL ? PATRONI_DOWN : PATRONI_RESPONDS;
+}
+
+/* Returns true if the output of a failed check quotes a URL that Patroni registers. */
+static bool check_asks_role(struct slice output)
+{
+    return search(output, "/replica\"") != NULL || search(output, "/primary\"") != NULL ||
+           search(output, "/master\"") != NULL || search(output, "/standby-leader\"") != NULL;
 }
 
 uint64_t patroni_check_digest(struct slice output, bool with_backlog)
@@ -354,9 +368,9 @@ uint64_t patroni_check_digest(struct slice output, bool with_backlog)
     if (body.text.size == 0 && member.scope.size > 0) {
         return digest;
     }
-    /* The first failure of a replica's check may be a reset connection, which proves nothing. */
+    /* The first failure may be a reset connection or a timeout, and a later one may say more. */
     if (body.text.size == 0) {
-        return search(output, "/replica\"") != NULL ? patroni_check_contact(output) : 0;
+        return check_asks_role(output) ? patroni_check_contact(output) : 0;
     }
     const uint64_t position = patroni_senders_position(&body);
     struct slice rows = body.senders;

@@ -114,6 +114,8 @@ enum patroni_contact {
 struct slice patroni_check_body(struct slice output);
 /* Returns what a member's response shows about it. */
 enum patroni_contact patroni_body_contact(const struct patroni_report *body);
+/* Returns true if the `output` of a failed check shows that nothing has come back in time. */
+bool patroni_check_hangs(struct slice output);
 /* Returns what the `output` of a failed check shows about a member. A check also fails for a
  * healthy member, for example with the tag noloadbalance or an untrusted certificate. */
 enum patroni_contact patroni_check_contact(struct slice output);

@@ -214,7 +214,17 @@ static const struct cli_option reload_options[] = {
      "Uses the agent's PROCONSUL_RELOAD_SOCKET instead of HTTP. This needs no token."},
     CLI_END,
 };
-const struct cli_option cli_status_options[] = {CLI_FORMAT, CLI_END};
+const struct cli_option cli_status_options[] = {
+    CLI_FORMAT,
+    {"wait", CLI_SWITCH, NULL,
+     "Waits until the status is ok, or until the conditions of -until hold, and then exits with "
+     "0."},
+    {"timeout", CLI_DURATION, NULL, "Gives up waiting after this time. Default: 5m."},
+    {"until", CLI_TEXT, "condition",
+     "Waits for ok, leader, servers or level=N, or with CLUSTER for primary, primary=MEMBER, "
+     "primary!=MEMBER, member=MEMBER or replica=MEMBER. May be repeated."},
+    CLI_END,
+};
 static const struct cli_option ports_options[] = {
     {"host", CLI_TEXT, NULL, "Name or address of the host to test."},
     {"ports", CLI_TEXT, "list", "Comma-separated list of ports. Default: Consul's default ports."},
@@ -477,7 +487,7 @@ const struct cli_command cli_commands[] = {
               "exit status is as for doctor. See docs/reference/status.md.",
      .options = cli_status_options,
      .arguments_max = 1,
-     .examples = "status\nstatus shop",
+     .examples = "status\nstatus shop\nstatus -wait -until=replica=db-12 shop",
      .native = true,
      .everyday = true,
      .report = true,

@@ -1,10 +1,15 @@
 /* The `status` command, which shows the site on one screen, or one cluster in full. */
 
+#include <inttypes.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
+#include "kv/util/decimal.h"
 #include "kv/util/macros.h"
+#include "kv/util/units.h"
 #include "server/base/json.h"
+#include "server/base/wall.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
 
@@ -12,9 +17,10 @@ enum {
     STATUS_TIMEOUT_S = 5,
     CORRECTIONS_TIMEOUT_S = 2,
     CORRECTIONS_MAX = 2, /* Further ones are only counted. */
-    FRAME_LINES =
-        6,        /* the table's heading, the servers, two counts of omissions, two blank lines */
-    ROWS_MIN = 6, /* The problems leave space for this many clusters. */
+    WAIT_LIMIT_S = 300,
+    WAIT_DENIALS_MAX = 10, /* Servers that have just bootstrapped may not know a token yet. */
+    FRAME_LINES = 5,       /* the table's heading, two counts of omissions, two blank lines */
+    ROWS_MIN = 6,          /* The problems leave space for this many clusters. */
     LABEL_COLUMNS = 20,
     NAME_COLUMNS = 18, /* A table that is too wide shortens longer names. */
     GAP_COLUMNS = 2,
@@ -257,7 +263,7 @@ static void print_site(const struct cli_call *call, const json_t *site, int stat
 {
     const size_t clusters = json_get_u64(site, "ClusterCount");
     const json_t *listed = json_object_get(site, "Clusters");
-    struct buffer text = {0}, head = {0}, problems = {0};
+    struct buffer text = {0}, head = {0}, servers = {0}, problems = {0};
 
     for (size_t i = 0; i < json_array_size(listed); i++) {
         add_down_replicas(json_object_get(site, "Problems"), json_array_get(listed, i));
@@ -269,11 +275,17 @@ static void print_site(const struct cli_call *call, const json_t *site, int stat
     size_t used =
         FRAME_LINES + reserved + rows_min + cli_put_paragraph(&head, "", 0, buffer_slice(&text));
 
+    buffer_clear(&text);
+    buffer_append_slice(&text, json_get_slice(site, "Servers"));
+    if (json_get_u64(site, "FeatureLevel") > 0) {
+        buffer_printf(&text, " Feature level %" PRIu64 ".", json_get_u64(site, "FeatureLevel"));
+    }
+    used += cli_put_paragraph(&servers, "Servers: ", 9, buffer_slice(&text));
     used += put_problems(&problems, json_object_get(site, "Problems"), height - MIN(used, height));
     cli_flush(&head);
     print_clusters(call, site, rows_min + (height - MIN(used, height)));
     (void)putchar('\n');
-    cli_print_paragraph("Servers: ", 9, json_get_slice(site, "Servers"));
+    cli_flush(&servers);
     cli_flush(&problems);
     buffer_deinit(&text);
 }
@@ -440,12 +452,11 @@ void cli_status_complete(const struct cli_call *call, const char *name, json_t *
     json_decref(listed);
 }
 
-int cli_status(const struct cli_call *call)
+/* Prints the result of status_fetch, or `err` if it lacks what was requested. Takes `site`. Returns
+ * the exit status. */
+static int status_print(const struct cli_call *call, const char *name, json_t *site,
+                        struct errmsg err)
 {
-    struct cli_response response = {0};
-    struct errmsg err = {"the server knows no such cluster, or the token may not read it"};
-    const char *name = call->argc > 0 ? call->argv[0] : "";
-    json_t *site = status_fetch(call, name, NULL, &response, &err);
     const json_t *clusters = json_object_get(site, "Clusters");
     int status = status_number(json_get_text(site, "Status"));
     struct buffer corrections = {0};
@@ -481,4 +492,178 @@ int cli_status(const struct cli_call *call)
     cli_flush(&corrections);
     json_decref(site);
     return status;
+}
+
+/* --- waiting --- */
+
+/* The values of -until. A name that ends with "=" takes an argument. */
+enum condition {
+    UNTIL_OK,
+    UNTIL_LEADER,
+    UNTIL_SERVERS,
+    UNTIL_LEVEL,
+    UNTIL_PRIMARY, /* This one and the following ones are about a cluster. */
+    UNTIL_PRIMARY_IS,
+    UNTIL_PRIMARY_IS_NOT,
+    UNTIL_MEMBER,
+    UNTIL_REPLICA,
+    CONDITIONS
+};
+
+/* Reduces `*text` to the condition's argument. Returns CONDITIONS if it is invalid. */
+static enum condition condition_parse(struct slice *text, uint64_t *level)
+{
+    static const char *const names[CONDITIONS] = {
+        "ok",       "leader",    "servers", "level=",  "primary",
+        "primary=", "primary!=", "member=", "replica="};
+
+    for (enum condition one = 0; one < CONDITIONS; one++) {
+        struct slice rest = *text;
+
+        if (slice_take_prefix(&rest, slice_from_text(names[one])) &&
+            (rest.size > 0) == (strchr(names[one], '=') != NULL)) {
+            *text = rest;
+            return one != UNTIL_LEVEL || decimal_parse(rest, UINT8_MAX, level) ? one : CONDITIONS;
+        }
+    }
+    return CONDITIONS;
+}
+
+static bool cluster_meets(const json_t *cluster, enum condition condition, struct slice name)
+{
+    const json_t *member;
+    size_t i;
+
+    if (condition < UNTIL_MEMBER) {
+        const bool holds = slice_equal(json_get_slice(cluster, "Holder"), name);
+
+        return json_is_true(json_object_get(cluster, "HasPrimary")) &&
+               (condition == UNTIL_PRIMARY || holds == (condition == UNTIL_PRIMARY_IS));
+    }
+    json_array_foreach(json_object_get(cluster, "Members"), i, member)
+    {
+        if (slice_equal(json_get_slice(member, "Name"), name)) {
+            return condition == UNTIL_MEMBER || json_is_true(json_object_get(member, "Streaming"));
+        }
+    }
+    return false;
+}
+
+static bool site_meets(const struct cli_call *call, const json_t *site, const char *text)
+{
+    const json_t *clusters = json_object_get(site, "Clusters");
+    struct slice argument = slice_from_text(text);
+    uint64_t level = 0;
+    const enum condition condition = condition_parse(&argument, &level);
+    size_t count = 0;
+
+    if (!json_is_true(json_object_get(site, "Current")) ||
+        (call->argc > 0 && json_array_size(clusters) == 0)) {
+        return false;
+    }
+    if (condition < UNTIL_PRIMARY) {
+        return json_get_u64(site, "FeatureLevel") >= level &&
+               (condition != UNTIL_OK || status_number(json_get_text(site, "Status")) == 0);
+    }
+    for (size_t i = 0; i < json_array_size(clusters); i++) {
+        count += cluster_meets(json_array_get(clusters, i), condition, argument);
+    }
+    /* Each group of a Citus scope needs a primary, but a member belongs to only one. */
+    if (condition == UNTIL_PRIMARY || condition == UNTIL_PRIMARY_IS_NOT) {
+        return count == json_array_size(clusters);
+    }
+    return count > 0;
+}
+
+/* Only the leader knows whether each server has caught up, so the status cannot tell. */
+static bool servers_are_healthy(const struct cli_call *call)
+{
+    json_t *health = cli_fetch_next(call, "/v1/operator/autopilot/health", STATUS_TIMEOUT_S,
+                                    &(struct cli_response){0}, &(struct errmsg){""});
+    const bool healthy = json_is_true(json_object_get(health, "Healthy"));
+
+    json_decref(health);
+    return healthy;
+}
+
+/* Sets `*site` and `err` as status_fetch does. Returns a condition that does not hold, or NULL. */
+static const char *status_poll(const struct cli_call *call, const char *name, json_t **site,
+                               struct errmsg *err)
+{
+    /* This comes first, because status_print explains a failure of the last request. */
+    const bool servers = !cli_option_has(call, "until", "servers") || servers_are_healthy(call);
+    size_t position = 0;
+    const char *text = cli_option_next(call, "until", &position);
+
+    *err = (struct errmsg){"the server knows no such cluster, or the token may not read it"};
+    *site = status_fetch(call, name, NULL, &(struct cli_response){0}, err);
+    text = text != NULL ? text : "ok";
+    while (text != NULL && site_meets(call, *site, text)) {
+        text = cli_option_next(call, "until", &position);
+    }
+    return servers ? text : "servers";
+}
+
+/* Returns true if the last request was refused in a way that waiting will not change. */
+static bool status_is_denied(const struct cli_call *call)
+{
+    const int status = cli_last_status();
+    json_t *obstacle = status == 403 ? cli_fetch_bootstrap_obstacle(call) : NULL;
+    const bool denied =
+        obstacle == NULL && status >= 0 && status != 200 && status != 429 && status < 500;
+
+    json_decref(obstacle);
+    return denied;
+}
+
+/* Prints an error and returns false if a condition or the time limit is invalid. */
+static bool wait_is_valid(const struct cli_call *call)
+{
+    size_t position = 0;
+
+    for (const char *text; (text = cli_option_next(call, "until", &position)) != NULL;) {
+        struct slice argument = slice_from_text(text);
+        const enum condition condition = condition_parse(&argument, &(uint64_t){0});
+
+        if (condition == CONDITIONS) {
+            return !cli_misuse(call, "Error: -until has the unknown condition \"%s\".", text);
+        }
+        if (condition >= UNTIL_PRIMARY && (call->argc == 0 || call->argv[0][0] == '\0')) {
+            return !cli_misuse(call, "Error: -until=%s needs a CLUSTER.", text);
+        }
+    }
+    return cli_option_duration(call, "timeout", 0) >= 0 ||
+           !cli_misuse(call, "Error: -timeout must not be negative.");
+}
+
+int cli_status(const struct cli_call *call)
+{
+    const char *name = call->argc > 0 ? call->argv[0] : "";
+    const bool waits = cli_option_on(call, "wait") || cli_option(call, "until") != NULL ||
+                       cli_option(call, "timeout") != NULL;
+    const int64_t limit_ns = cli_option_duration(call, "timeout", WAIT_LIMIT_S * (int64_t)NS_PER_S);
+    const uint64_t end_ms = monotonic_now_ms() + (uint64_t)limit_ns / NS_PER_MS;
+    unsigned denials = 0;
+    struct errmsg err;
+    json_t *site;
+
+    if (!wait_is_valid(call)) {
+        return CLI_STATUS_UNKNOWN;
+    }
+    const char *unmet = status_poll(call, name, &site, &err);
+
+    while (waits && unmet != NULL && monotonic_now_ms() < end_ms && denials < WAIT_DENIALS_MAX) {
+        denials = status_is_denied(call) ? denials + 1 : 0;
+        json_decref(site);
+        (void)sleep(1);
+        unmet = status_poll(call, name, &site, &err);
+    }
+    const int status = status_print(call, name, site, err);
+
+    if (!waits || unmet == NULL) {
+        return waits ? 0 : status;
+    }
+    (void)fflush(stdout); /* The last line explains the exit status. */
+    (void)cli_fail("Gave up waiting for the condition \"%s\".", unmet);
+    return MAX(status, 1);
 }

@@ -16,6 +16,7 @@
 #include "server/gossip/membership.h"
 #include "server/state/patroni/patroni.h"
 #include "server/state/primary/claim.h"
+#include "server/state/tables/feature_level.h"
 #include "session/session.h"
 
 enum { STATUS_CLUSTERS_MAX = 50 }; /* The worst clusters are listed, and the rest are counted. */
@@ -482,6 +483,11 @@ static void report_put(struct report *report, struct store_txn *txn, struct buff
                   "Current", report_is_current(report), "Servers", servers_summary(v1->consensus),
                   "ClusterCount", counts->clusters, "HealthyCount", counts->healthy, "Problems",
                   problems, "Clusters", clusters);
+
+    /* A restarted server knows no level until it has its state. */
+    if (consensus_has_state(v1->consensus)) {
+        (void)json_object_set_new(root, "FeatureLevel", json_integer(feature_level_get(txn)));
+    }
     char *text = json_dumps(root, JSON_COMPACT | JSON_REAL_PRECISION(12));
 
     if (store_require_memory(txn,

@@ -549,6 +549,19 @@ static void cluster_conclude(struct patroni_cluster *cluster)
     patroni_report_down(cluster);
 }
 
+/* Returns true if the holder is known to run as the leader, and DNS does not disagree. */
+static bool cluster_has_primary(const struct patroni_cluster *cluster)
+{
+    const struct patroni_health *health = cluster->health;
+    const bool *applies = cluster->prediction.applies;
+    const struct patroni_report holder = patroni_report_parse(patroni_head(cluster->holder_value));
+
+    return cluster->held && patroni_report_leads(&holder) && !health->holder_down &&
+           !health->has[PATRONI_NOT_IN_DNS] && !health->has[PATRONI_WRONG_NAME] &&
+           !applies[PREDICT_OUTDATED] && !applies[PREDICT_HIDDEN] &&
+           !applies[PREDICT_CONTRADICTED] && !applies[PREDICT_UNCONFIRMED];
+}
+
 void patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
                       struct slice leader_key, struct buffer *out, struct patroni_health *health)
 {
@@ -581,6 +594,7 @@ void patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
     cluster_read(&cluster);
     cluster_conclude(&cluster);
     if (out != NULL) {
+        json_member_bool(out, "HasPrimary", cluster_has_primary(&cluster));
         json_member_open(out, "Members", '[');
         if (cluster.prefix.size > 0) {
             cluster_visit_members(&cluster, cluster_put_member);

@@ -130,7 +130,7 @@ def test_add_and_remove_a_server(site):
         site.app.run(guide("deploy", "add"))
         site.install(new)
         site.wait_servers()
-        assert "200 OK" in new.run(guide("servers", "check"))
+        assert ", leader " in new.run(guide("servers", "check"))
         node_id = new.run(guide("recovery", "node-id")).strip()
         wait_for(
             "the new leader",

@@ -67,7 +67,7 @@ def switch_to(site, binary):
     """Follows the guide from "Upgrade the servers" to the check of the result."""
     for host in leader_last(site):
         install(site, host, binary)
-        host.run(step("wait"))
+        host.run(step("wait" if binary == BINARY else "wait-earlier"))
 
     # The commands of one version now query the servers of the other.
     check(site, " -ignore=agent-versions")

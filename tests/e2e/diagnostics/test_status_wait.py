@@ -38,7 +38,9 @@ def test_each_condition_follows_the_cluster(server):
     replica.report("replica", "starting")
     expect("primary primary=pg1 member=pg2")
     replica.report("replica", **REPLICA)
-    primary.register("primary", 'Get "http://10.0.0.1:8008/primary": read: connection reset by peer')
+    primary.register(
+        "primary", 'Get "http://10.0.0.1:8008/primary": read: connection reset by peer'
+    )
     assert not holding(server, "shop", "ok primary primary=pg1")
     primary.expire()
     expect("member=pg2")
@@ -62,6 +64,7 @@ def test_every_group_of_a_citus_scope_needs_a_primary(server):
 
 
 def test_the_feature_level_is_shown_and_awaited(server):
+    server.cli("status", "-until=level=11", check=True)
     level = json.loads(server.cli("status", "-format=json").stdout)["FeatureLevel"]
     assert level >= 11 and "Feature level %d." % level in server.cli("status").stdout
     conditions = "level=%d level=%d" % (level, level + 1)

@@ -9,8 +9,8 @@
 
 #include "kv/util/macros.h"
 #include "server/base/log.h"
-#include "server/base/wall.h"
 #include "server/consensus/consensus_internal.h"
+#include "server/consensus/consensus_journal.h"
 #include "server/consensus/consensus_pace.h"
 #include "server/consensus/consensus_pass.h"
 #include "server/consensus/consensus_queue.h"
@@ -184,7 +184,7 @@ static void append_batch_add(struct consensus *consensus, size_t *count, char *c
     assert(stamped); /* The command was validated earlier. */
     assert(*count < CONSENSUS_BATCH_MAX);
     if (command_type_of(slice_from(command, size)) == COMMAND_JOURNALED) {
-        command_stamp_wall(command, wall_now_ms());
+        consensus_journal_stamp(consensus, command, size);
     }
     consensus->appends.batch[(*count)++] =
         (struct raft_entry){.type = RAFT_ENTRY_COMMAND, .data = command, .size = size};

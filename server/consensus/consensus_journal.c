@@ -6,11 +6,9 @@
 #include "server/consensus/consensus_journal.h"
 
 #include <assert.h>
-#include <dirent.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/stat.h>
 
 #include "server/base/duration.h"
 #include "server/base/wall.h"
@@ -188,6 +186,54 @@ void consensus_propose_for(struct consensus *consensus, uint64_t sender, struct 
     buffer_deinit(&journaled);
 }
 
+/* Returns the Unix time of the last renewal in an earlier cycle of the lock's holder, or 0. Patroni
+ * also renews its session in the cycle in which it finds that PostgreSQL has failed. */
+static uint64_t journal_renewed_ms(struct consensus *consensus, struct store_txn *txn,
+                                   struct slice leader_key)
+{
+    enum { SAME_CYCLE_MS = 1000 };
+    struct kv_entry key;
+
+    if (!kv_find(txn, leader_key, &key)) {
+        return 0;
+    }
+    const struct session_timer *timer =
+        session_timers_find(consensus->sessions.timers, &key.session);
+
+    if (timer == NULL || timer->renewal == NULL) {
+        return 0;
+    }
+    const struct session_renewal *last = timer->renewal;
+    const uint64_t at_ms =
+        last->at_ms + SAME_CYCLE_MS < consensus_now_ms(consensus) ? last->at_ms : last->previous_ms;
+
+    return at_ms == 0 ? 0 : consensus_wall_ms(consensus, at_ms);
+}
+
+void consensus_journal_stamp(struct consensus *consensus, char *command, size_t size)
+{
+    struct command_concern concern;
+    struct buffer origin = {0};
+    struct store_txn txn;
+
+    if (command_events_concern(slice_from(command, size), &concern)) {
+        store_read_begin(consensus->store, &txn);
+        const uint64_t silence_ms = command_events_silence_ms(&txn, &concern);
+
+        concern.origin.since_ms = silence_ms != 0
+                                      ? wall_now_ms() - silence_ms
+                                      : journal_renewed_ms(consensus, &txn, concern.leader_key);
+        journal_encode(&origin, &concern.origin);
+        /* The origin ends the command, and its times have a fixed size. */
+        if (store_read_end(&txn) == STORE_OK && !origin.failed) {
+            assert(origin.size < size);
+            memcpy(command + size - origin.size, origin.data, origin.size);
+        }
+        buffer_deinit(&origin);
+    }
+    command_stamp_wall(command, wall_now_ms());
+}
+
 void consensus_journal_renewal(struct consensus *consensus, const struct journal_entry *sender,
                                struct buffer *out)
 {
@@ -277,22 +323,23 @@ void consensus_note_stop(struct consensus *consensus)
     buffer_deinit(&command);
 }
 
-void consensus_journal_open(struct consensus *consensus, const char *directory)
+void consensus_journal_open(struct consensus *consensus)
 {
-    DIR *files = directory != NULL ? opendir(directory) : NULL;
-    struct stat status;
+    enum { ENTRIES_MAX = 1024 };
+    const raft_index last = wal_last_index(consensus->wal);
+    struct raft_entry entry;
 
-    if (files == NULL) {
-        return;
-    }
-    for (const struct dirent *file; (file = readdir(files)) != NULL;) {
-        if (strstr(file->d_name, ".wal") != NULL &&
-            fstatat(dirfd(files), file->d_name, &status, 0) == 0 &&
-            (uint64_t)status.st_mtime * 1000 > consensus->journal.stopped_ms) {
-            consensus->journal.stopped_ms = (uint64_t)status.st_mtime * 1000;
+    consensus->journal.restarted = last > 0;
+    /* The files' times would not do, because a start that finds no leader writes to them too. */
+    for (raft_index index = last;
+         last - index < ENTRIES_MAX && consensus->journal.stopped_ms == 0 &&
+         index >= wal_first_index(consensus->wal) && wal_entry(consensus->wal, index, &entry) == 0;
+         index--) {
+        if (entry.type == RAFT_ENTRY_COMMAND) {
+            consensus->journal.stopped_ms =
+                command_events_time_ms(slice_from(entry.data, entry.size));
         }
     }
-    (void)closedir(files);
 }
 
 void consensus_journal_peer_lost(struct consensus *consensus, raft_id id)
@@ -395,8 +442,9 @@ void consensus_journal_leader(struct consensus *consensus, raft_id leader)
             metrics_count(consensus->options.metrics, METRIC_RAFT_UNPLANNED_ELECTIONS, 1);
         }
         note.kind = JOURNAL_LEADER_ELECTED;
-        if (journal->former == 0 && journal->stopped_ms != 0) {
-            note.text[JOURNAL_STATUS] = slice_from_text(wall_format(journal->stopped_ms, stopped));
+        if (journal->former == 0 && journal->restarted) {
+            note.text[JOURNAL_STATUS] = slice_from_text(
+                journal->stopped_ms != 0 ? wall_format(journal->stopped_ms, stopped) : "unknown");
         }
         if (journal->former != 0 && journal->former != leader) {
             note.cause = journal->cause;

@@ -41,13 +41,17 @@ struct consensus_journal {
     /* If there has been no leader for CONSENSUS_OUTAGE_MS and no majority is reachable, this text
      * says how many voters were reachable, such as "1 of 3". Otherwise it is empty. */
     struct buffer heard;
-    uint64_t stopped_ms; /* Unix time of the last write to the Raft log before this start, or 0 */
+    bool restarted;      /* This server has started with entries in its log. */
+    uint64_t stopped_ms; /* the Unix time of the last of those that has one, or 0 */
     uint64_t refused;    /* requests that have failed for lack of a leader since lost_ms */
 };
 
-/* Remembers when the Raft log in `directory`, which may be NULL, was last written. If all servers
- * were down, nothing else shows when that began. Call it before the log is opened. */
-void consensus_journal_open(struct consensus *consensus, const char *directory);
+/* Remembers the time of the last entry in the log that has just been opened. If all servers were
+ * down, nothing else shows when that began. */
+void consensus_journal_open(struct consensus *consensus);
+/* Writes the leader's wall clock into a valid encoded COMMAND_JOURNALED. If the command concerns
+ * the holder of a leader lock, it also writes that holder's last sign of life. */
+void consensus_journal_stamp(struct consensus *consensus, char *command, size_t size);
 /* Remembers that the leader is transferring leadership to this server, so that the journal gives
  * the transfer as the cause of the leader change. */
 void consensus_journal_handed_over(struct consensus *consensus);

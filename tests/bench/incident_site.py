@@ -1,6 +1,7 @@
 """Runs the sites of the scripts incidents and fence, and records what follows a fault."""
 import concurrent.futures
 import contextlib
+import functools
 import itertools
 import os
 import sys
@@ -60,7 +61,7 @@ class ObservedSite(Deployment):
         super().__init__(job, settings, LAYOUTS[job["layout"]])
         self.fenced = job["fenced"]
         self.primary_times = {member: [] for member in self.databases}
-        self.events, self.commits = [], []
+        self.events, self.commits, self.floor_commits = [], [], []
         self.fault_time = 0
         self.old, self.standby, self.other = self.databases
         if is_proconsul(job["binary"]):
@@ -111,6 +112,19 @@ class ObservedSite(Deployment):
 
         self.write("local", self.old.connect, 0.5)
         self.write(NO_WAIT, without_standby, 0.1)
+
+    def start_floor_writers(self):
+        """One of these commits whenever any member can. Call it after start_application()."""
+
+        def connect(member):
+            if time.monotonic() - max(self.primary_times[member][-1:], default=0) > GAP_S:
+                raise LookupError("the host is not a primary")
+            return member.connect()
+
+        for member in self.databases:
+            connect_here = functools.partial(connect, member)
+            Inserter(self.databases, connect_here, "floor", lambda: 0.2, 0, self.floor_commits).start()
+        require("the local inserts", lambda: self.floor_commits)
 
     def wait_for_phase(self, phase, cycles=3):
         """Waits for the primary's next cycles, which have the final settings, and then for a part
@@ -176,6 +190,29 @@ class ObservedSite(Deployment):
             for when, subject, value in self.events
             if when >= self.fault_time
         )
+
+    def recording(self):
+        """Returns what has happened since the fault, for outage_bounds.py, but without its faults."""
+        now = time.monotonic()
+        names = {member.name for member in self.databases}
+
+        def read(path):
+            return require(path, lambda: [self.app.call("GET", "/v1/operator/" + path)])[0]
+
+        times = sorted(commit.time - self.fault_time for commit in list(self.floor_commits))
+        events = read("explain/key/service/db/leader?stale")["Events"]
+        return {
+            "began": time.time() - (now - self.fault_time),
+            "end": now - self.fault_time,
+            "commits": [round(one, 2) for one in times],
+            "roles": [
+                [round(when - self.fault_time, 2), subject, value]
+                for when, subject, value in self.events
+                if subject in names
+            ],
+            "journal": read("journal?stale"),
+            "incidents": [event["Incident"] for event in events if "Incident" in event],
+        }
 
     def seconds_with_two_primaries(self):
         times = {member: list(found) for member, found in self.primary_times.items()}

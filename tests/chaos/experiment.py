@@ -144,8 +144,7 @@ def inspect(site, observer, has_doctor):
 
 
 def read_journal(site):
-    """Returns the journal's entries about the leader lock."""
-    path = "/v1/operator/journal?stale&key=service/db/leader"
+    path = "/v1/operator/journal?stale"
     return require("the journal", lambda: [site.app.call("GET", path)])[0]
 
 

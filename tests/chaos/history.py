@@ -3,7 +3,7 @@
 A history is a JSON object. Times are seconds since `began`, which is a Unix time. `events` has the
 events of the `schedule` as they happened, with their `hosts`, `start` and `end`. `final` describes
 the site at the time `end`. `patroni` is Patroni's dynamic configuration, and `fenced` says whether
-the cluster has fences. `journal` has Proconsul's entries about the lock, and `incidents` those of
+the cluster has fences. `journal` has all entries of Proconsul's journal, and `incidents` those of
 `proconsul explain` at the end. Each entry of the other lists begins with its time:
 
 commits    writer, row, database host, and whether PostgreSQL was set to wait for a standby

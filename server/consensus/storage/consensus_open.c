@@ -181,7 +181,6 @@ static int open_storage(struct consensus *consensus, struct consensus_files *fil
                         struct errmsg *err)
 {
     const char *data_dir = consensus->options.data_dir;
-    char path[PATH_MAX];
 
     if (data_dir == NULL) {
         return consensus_files_open(consensus, files, err);
@@ -190,7 +189,6 @@ static int open_storage(struct consensus *consensus, struct consensus_files *fil
         consensus_rejoin_check_marker(consensus, err) == 0) {
         return consensus_files_open(consensus, files, err); /* This server is new. */
     }
-    consensus_journal_open(consensus, consensus_path(consensus, "raft", path));
     const int rc = consensus_rejoin_open_files(consensus, files, err);
 
     if (rc == CONSENSUS_EUNUSABLE || rc == CONSENSUS_ENOSPC) {
@@ -308,6 +306,7 @@ int consensus_open_parts(struct consensus *consensus, struct errmsg *err)
     if (rc != 0) {
         return rc;
     }
+    consensus_journal_open(consensus);
     consensus_cluster_open(consensus);
     consensus_acl_open(consensus);
     consensus_volume_check_state(consensus);

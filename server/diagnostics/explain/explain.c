@@ -141,6 +141,9 @@ static bool explain_wants(const struct explain *explain, const struct journal_en
 {
     const struct explain_question *question = &explain->question;
 
+    if (entry->kind == JOURNAL_HOLDER_REPORTED || entry->kind == JOURNAL_SWITCHOVER_REQUESTED) {
+        return false; /* They only date an outage, and would displace the incidents. */
+    }
     if (question->target != EXPLAIN_SERVERS &&
         explain_is_about(entry, question->target, question->name)) {
         return question->target == JOURNAL_KEY || entry->text[JOURNAL_KEY].size == 0 ||

@@ -75,6 +75,9 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_CONFIG_DELETED] = "{Key} was deleted",
     [JOURNAL_POSTGRES_STOPPED] = "Patroni on {Node} reported in {Key} that PostgreSQL had stopped",
     [JOURNAL_FENCE_STOPPED] = "The fence of {Status} reported that it had stopped PostgreSQL",
+    [JOURNAL_HOLDER_STOPPED] = "{Member} no longer reported a running leader[ ({Status})]",
+    [JOURNAL_HOLDER_REPORTED] = "{Member} reported a new state or role[ ({Status}, {Detail})]",
+    [JOURNAL_SWITCHOVER_REQUESTED] = "A switchover from {Member} was requested",
 };
 
 static const char fence_advice[] =

@@ -3,7 +3,9 @@
 #include "server/state/commands/command_events.h"
 
 #include "server/state/commands/command_internal.h"
+#include "server/state/patroni/patroni_fence.h"
 #include "server/state/patroni/patroni_json.h"
+#include "server/state/patroni/patroni_keys.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/feature_level.h"
 
@@ -96,33 +98,6 @@ static bool shows_demotion(struct slice before, struct slice after)
     return timeline > 0 && patroni_json_number(patroni_json_find(after, "timeline")) > timeline;
 }
 
-/* Returns true if it has found that the member holds the lock, and reports a demotion. */
-static bool search_demotion(struct search *search, struct slice prefix, struct slice name)
-{
-    struct patroni_lock lock;
-    struct patroni_key bytes;
-    struct kv_entry config;
-    const struct slice leader_key = patroni_key(&bytes, prefix, PATRONI_LEADER, SLICE_EMPTY);
-
-    if (leader_key.size == 0 || !patroni_lock_find(search->txn, leader_key, &lock) ||
-        !lock.own_session || !slice_equal(lock.holder, name)) {
-        return false;
-    }
-    /* The state machine records the demotion of a whole cluster. */
-    if (patroni_find(search->txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
-        patroni_is_standby_cluster_at(config.value, feature_level_get(search->txn))) {
-        return false;
-    }
-    struct journal_entry entry = *search->origin;
-
-    entry.kind = JOURNAL_HOLDER_DEMOTED;
-    entry.text[JOURNAL_KEY] = leader_key;
-    entry.text[JOURNAL_NODE] = lock.session.node;
-    entry.text[JOURNAL_SESSION_NAME] = lock.session.name;
-    search_add(search, &entry);
-    return true;
-}
-
 /* Compares two values of a member key. A member that had failed before is not shutting down. */
 static bool shows_shutdown(struct slice before, struct slice after)
 {
@@ -130,25 +105,84 @@ static bool shows_shutdown(struct slice before, struct slice after)
            patroni_json_is(patroni_json_find(before, "state"), "running stopping");
 }
 
+static struct slice member_field(struct slice value, const char *name)
+{
+    return patroni_json_text(patroni_json_find(value, name));
+}
+
+/* Adds `entry` as one about the cluster's lock, if Patroni holds that. */
+static void search_add_for_lock(struct search *search, struct slice prefix,
+                                struct journal_entry *entry)
+{
+    struct patroni_lock lock;
+    struct patroni_key bytes;
+    const struct slice leader_key = patroni_key(&bytes, prefix, PATRONI_LEADER, SLICE_EMPTY);
+
+    if (leader_key.size > 0 && patroni_lock_find(search->txn, leader_key, &lock) &&
+        lock.own_session) {
+        entry->text[JOURNAL_KEY] = leader_key;
+        entry->text[JOURNAL_NODE] = lock.session.node;
+        entry->text[JOURNAL_SESSION_NAME] = lock.session.name;
+        search_add(search, entry);
+    }
+}
+
+static bool is_standby_cluster(struct store_txn *txn, struct slice prefix)
+{
+    struct kv_entry config;
+
+    return patroni_find(txn, prefix, PATRONI_CONFIG, SLICE_EMPTY, &config) &&
+           patroni_is_standby_cluster_at(config.value, feature_level_get(txn));
+}
+
 static void search_member(struct search *search, struct slice key, struct slice value)
 {
     struct slice prefix = SLICE_EMPTY, name;
-    struct patroni_member member;
+    struct patroni_member old = {.value = SLICE_EMPTY};
+    struct journal_entry entry = *search->origin;
+    struct kv_entry leader;
 
-    if (!patroni_member_key_next(key, &prefix, &name) ||
-        !patroni_member_find(search->txn, prefix, name, &member)) {
+    if (!patroni_member_key_next(key, &prefix, &name)) {
         return;
     }
-    if (shows_demotion(member.value, value) && search_demotion(search, prefix, name)) {
-        return;
-    }
-    if (shows_shutdown(member.value, value)) {
-        struct journal_entry entry = *search->origin;
+    (void)patroni_member_find(search->txn, prefix, name, &old); /* A new key is a change too. */
+    const bool holds = patroni_find(search->txn, prefix, PATRONI_LEADER, SLICE_EMPTY, &leader) &&
+                       slice_equal(leader.value, name);
+    const struct slice state = member_field(value, "state"), role = member_field(value, "role");
+    const struct slice old_state = member_field(old.value, "state");
+    const struct slice old_role = member_field(old.value, "role");
 
+    /* The state machine records the demotion of a whole cluster. */
+    if (holds && shows_demotion(old.value, value) && !is_standby_cluster(search->txn, prefix)) {
+        entry.kind = JOURNAL_HOLDER_DEMOTED;
+    } else if (shows_shutdown(old.value, value)) {
         entry.kind = JOURNAL_POSTGRES_STOPPED;
         entry.text[JOURNAL_KEY] = key;
-        entry.text[JOURNAL_NODE] = member.node;
+        entry.text[JOURNAL_NODE] = old.node;
         search_add(search, &entry);
+        return;
+    } else if (!holds || (slice_equal(state, old_state) && slice_equal(role, old_role))) {
+        return;
+    } else if (command_events_leads(old_state, old_role) && !command_events_leads(state, role)) {
+        entry.kind = JOURNAL_HOLDER_STOPPED;
+    } else {
+        entry.kind = JOURNAL_HOLDER_REPORTED;
+    }
+    entry.text[JOURNAL_STATUS] = state;
+    entry.text[JOURNAL_DETAIL] = role;
+    search_add_for_lock(search, prefix, &entry);
+}
+
+/* A scheduled switchover gets no entry, because the time of its request says nothing. */
+static void search_switchover(struct search *search, struct slice prefix, struct slice value)
+{
+    const struct patroni_failover request = patroni_failover_parse(value);
+    struct journal_entry entry = *search->origin;
+
+    if ((request.switchover || request.candidate_escaped.size > 0) &&
+        request.scheduled_at.size == 0) {
+        entry.kind = JOURNAL_SWITCHOVER_REQUESTED;
+        search_add_for_lock(search, prefix, &entry);
     }
 }
 
@@ -192,8 +226,62 @@ bool command_events_find(struct store_txn *txn, struct slice command,
         search_config(&search, write.kv.key, NULL);
     } else if (write.kv.verb == COMMAND_KV_LOCK && primary_is_member_key(write.kv.key)) {
         search_member(&search, write.kv.key, write.kv.value);
+    } else if (slice_take_suffix(&write.kv.key, PATRONI_FAILOVER)) {
+        search_switchover(&search, write.kv.key, write.kv.value);
     } else {
         search_config(&search, write.kv.key, &write.kv.value);
     }
     return true;
+}
+
+bool command_events_leads(struct slice state, struct slice role)
+{
+    return patroni_json_is(state, "running") &&
+           patroni_json_is(role, "primary master standby_leader");
+}
+
+/* --- last signs of life --- */
+
+uint64_t command_events_time_ms(struct slice command)
+{
+    struct command write;
+
+    return command_decode(command, &write) && write.journaled ? write.origin.time_ms : 0;
+}
+
+bool command_events_concern(struct slice command, struct command_concern *out)
+{
+    struct command write;
+    struct txn_op op;
+
+    if (!command_decode(command, &write) || write.origin.since_ms != 0) {
+        return false;
+    }
+    *out = (struct command_concern){.origin = write.origin};
+    if (journal_is_of_holder(write.origin.kind)) {
+        out->leader_key = write.origin.text[JOURNAL_KEY];
+    } else if (write.type == COMMAND_KV &&
+               (write.kv.verb == COMMAND_KV_DELETE || write.kv.verb == COMMAND_KV_DELETE_CAS)) {
+        out->leader_key = write.kv.key;
+    } else if (write.type == COMMAND_TXN) {
+        out->ops = write.txn_ops;
+    }
+    for (struct reader it = reader_from(out->ops); txn_op_next(&it, &op);) {
+        if (op.kind == TXN_KV && (op.verb == TXN_DELETE || op.verb == TXN_DELETE_CAS) &&
+            patroni_leader_key(op.key, &out->prefix)) {
+            out->leader_key = op.key;
+        }
+    }
+    return patroni_leader_key(out->leader_key, &out->prefix);
+}
+
+uint64_t command_events_silence_ms(struct store_txn *txn, const struct command_concern *concern)
+{
+    struct kv_entry record;
+
+    if (!txn_is_of_fence(txn, concern->ops, &(struct slice){0}) ||
+        !patroni_find(txn, concern->prefix, PATRONI_FENCE, SLICE_EMPTY, &record)) {
+        return 0;
+    }
+    return patroni_fence_record_parse(record.value).delay_ms;
 }

@@ -329,8 +329,9 @@ enum command_importance command_importance(struct slice command)
         const enum command_kv_verb verb = command_kv_verb_of(command);
         struct command write;
 
-        if (verb > COMMAND_KV_UNLOCK ||
-            (command_decode(command, &write) && slice_take_suffix(&write.kv.key, PATRONI_CONFIG))) {
+        if (verb > COMMAND_KV_UNLOCK || (command_decode(command, &write) &&
+                                         (slice_take_suffix(&write.kv.key, PATRONI_CONFIG) ||
+                                          slice_take_suffix(&write.kv.key, PATRONI_FAILOVER)))) {
             return COMMAND_NOTABLE;
         }
         return verb <= COMMAND_KV_CAS ? COMMAND_IGNORED : COMMAND_ROUTINE;

@@ -93,6 +93,12 @@ enum journal_kind {
     /* A fence has reported that it stopped the member in Status, for the reason in Detail. This
      * needs FEATURE_LEVEL_1_4. since_ms is the time of the stop, by the member's clock. */
     JOURNAL_FENCE_STOPPED,
+    /* The next three kinds come from the proposing server too. In the first two, the holder of a
+     * leader lock reports another state (Status) or role (Detail). The first says that it was a
+     * running leader before. */
+    JOURNAL_HOLDER_STOPPED,
+    JOURNAL_HOLDER_REPORTED,
+    JOURNAL_SWITCHOVER_REQUESTED,
     JOURNAL_KINDS
 };
 
@@ -155,8 +161,8 @@ struct journal_entry {
     enum journal_cause cause;
     uint64_t index;
     uint64_t time_ms;
-    /* Depending on the kind: when the session was last renewed, or when the reported silence, pause
-     * or outage began. */
+    /* Depending on the kind: the last sign of life of a session's client, or when the reported
+     * silence, pause or outage began. */
     uint64_t since_ms;
     struct slice text[JOURNAL_FIELDS];
     struct slice later_fields; /* The fields that only later releases know, still encoded. */
@@ -212,6 +218,13 @@ static inline bool journal_is_of_period(enum journal_kind kind)
 static inline bool journal_is_of_config(enum journal_kind kind)
 {
     return kind == JOURNAL_CONFIG_CHANGED || kind == JOURNAL_CONFIG_DELETED;
+}
+
+/* Returns true if entries of this kind are reports of a member that holds a leader lock. */
+static inline bool journal_is_of_holder(enum journal_kind kind)
+{
+    return kind == JOURNAL_HOLDER_DEMOTED || kind == JOURNAL_HOLDER_STOPPED ||
+           kind == JOURNAL_HOLDER_REPORTED;
 }
 
 /* When a demoted holder is the primary again, the leader writes a JOURNAL_PROBLEM_ENDED with this

@@ -3,6 +3,7 @@
 
 #include "kv/catalog/primary.h"
 #include "server/state/patroni/patroni_read.h"
+#include "server/state/tables/feature_level.h"
 #include "server/state/tables/journal.h"
 
 bool journal_cluster_exists(struct store_txn *txn, struct slice prefix)
@@ -85,12 +86,19 @@ enum journal_rank journal_rank_of(struct store_txn *txn, const struct journal_en
     case JOURNAL_READER_OMITTED:
     case JOURNAL_READER_ADMITTED:
         return JOURNAL_RANK_CLUE;
+    case JOURNAL_HOLDER_STOPPED:
+    case JOURNAL_HOLDER_REPORTED:
+    case JOURNAL_SWITCHOVER_REQUESTED:
+    case JOURNAL_HOLDER_DEMOTED:
+        if (feature_level_get(txn) >= FEATURE_LEVEL_1_4) {
+            return JOURNAL_RANK_CLUE;
+        }
+        break;
     case JOURNAL_ORIGIN:
     case JOURNAL_SESSION_CREATED:
     case JOURNAL_SESSION_ENDED:
     case JOURNAL_LOCK_REFUSED:
     case JOURNAL_SENDER_MUTED:
-    case JOURNAL_HOLDER_DEMOTED:
     case JOURNAL_CONFIG_CHANGED:
     case JOURNAL_CONFIG_DELETED:
     case JOURNAL_POSTGRES_STOPPED:

@@ -24,6 +24,9 @@ ALONE = {"bootstrap": True, **dict.fromkeys(("bootstrap_expect", "retry_join", "
 CONSULS_DNS = {"negative_ns": False, "resolve_host_names": False, "soa": {"use_query_name": False}}
 # These are below the ephemeral range, so that no client socket can take a port first.
 PORTS = random.SystemRandom().sample(range(20000, 31900), 11900)
+# A port looks free until its server has started, and while it restarts. A socket with the port's
+# number in its abstract name keeps the runners beside this one away, until this process ends.
+RESERVATIONS = []
 
 
 def free_port():
@@ -31,6 +34,8 @@ def free_port():
     while True:
         port = PORTS.pop()
         with contextlib.suppress(OSError):
+            RESERVATIONS.append(socket.socket(socket.AF_UNIX))
+            RESERVATIONS[-1].bind("\0proconsul-test-port-%d" % port)
             for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
                 with socket.socket(socket.AF_INET, kind) as probe:
                     probe.bind(("127.0.0.1", port))

@@ -6,6 +6,7 @@
 #include <endian.h>
 
 #include "kv/journal_hook.h"
+#include "kv/kv_hook.h"
 #include "kv/store_internal.h"
 
 /* A record consists of flags, LockIndex, CreateIndex and ModifyIndex (u64 each), the session ID,
@@ -206,8 +207,10 @@ static void kv_replace(struct store_txn *txn, uint64_t index, const struct kv_en
         return;
     }
     next->create_index = exists ? previous->create_index : index;
+    kv_hook_before(txn, next->key);
     kv_store(txn, index, next);
     kv_holder_change(txn, next->key, &previous->session, &next->session);
+    kv_hook_after(txn, next->key, false);
 }
 
 /* Writes a value without acquiring or releasing the lock. As in Consul, Session is kept and
@@ -317,11 +320,13 @@ static void kv_remove_entry(struct store_txn *txn, uint64_t index, struct slice 
     struct buffer record = {0};
 
     assert(index > 0);
+    kv_hook_before(txn, key);
     store_delete(txn, STORE_KV, key);
     kv_holder_change(txn, key, holder, NULL);
     buffer_put_u64(&record, index);
     store_put_buffer(txn, STORE_TOMBSTONE, key, &record);
     store_note(txn, STORE_TOPIC_KV, key);
+    kv_hook_after(txn, key, true);
 }
 
 /* Updates the KV and tombstone indexes after a deletion at `index`. */

@@ -34,11 +34,13 @@ const char *const store_dbi_names[STORE_DBI_COUNT] = {
     [STORE_QUERY_NAME] = "query-name",
     [STORE_CLAIM] = "claim",
     [STORE_SEQUENCE] = "sequence",
+    [STORE_KEY_HISTORY] = "key-history",
+    [STORE_KEY_HISTORY_SIZE] = "key-history-size",
     [STORE_DERIVED] = "derived",
     [STORE_DIRECTORIES] = "folders",
 };
 
-static_assert(STORE_SEQUENCE == 22, "snapshot files contain the numbers of the tables");
+static_assert(STORE_KEY_HISTORY_SIZE == 24, "snapshot files contain the numbers of the tables");
 
 const char *store_table_name(enum store_table table)
 {

@@ -92,6 +92,9 @@ enum store_table {
     STORE_QUERY_NAME, /* a query's name or session -> query UUID */
     STORE_CLAIM, /* Patroni members that may be accepting writes (server/state/primary/claim.h). */
     STORE_SEQUENCE, /* agent -> its writes that have ended (server/state/tables/sequence.h) */
+    /* key -> its earlier values (server/state/tables/key_history.h) */
+    STORE_KEY_HISTORY,
+    STORE_KEY_HISTORY_SIZE, /* the size of a key's history, the key -> empty */
     STORE_TABLE_COUNT,
     /* derived key -> number of records that have it (store_options.derive). Only the store writes
      * it. It is not part of the state, so no snapshot, checksum or logical size includes it. */
@@ -193,6 +196,7 @@ struct store_txn {
     struct buffer scratch;
     /* Optional callback that is told of lock and session events; owned by the caller. */
     struct journal_hook *journal_hook;
+    struct kv_hook *kv_hook; /* The same for changes of keys. */
     uint64_t tables_written; /* One bit for each enum store_table that has been written. */
     /* Approximate number of LMDB pages that this transaction's puts have changed in STORE_KV. */
     size_t kv_pages;
@@ -354,8 +358,8 @@ void store_table_clear(struct store_txn *txn, enum store_table table);
 /* What each record adds to the logical size, besides its key and value. */
 enum { STORE_RECORD_OVERHEAD_BYTES = 32 };
 /* Returns the logical size of the state in bytes, without scanning it. It is the sum of all records
- * outside STORE_META, and outside STORE_JOURNAL and STORE_SEQUENCE, which have limits of their own.
- * Equal states have equal sizes on every server. */
+ * outside STORE_META, the journal, the sequences and the keys' history, which have their own
+ * limits. Equal states have equal sizes on every server. */
 uint64_t store_size_get(struct store_txn *txn);
 /* Returns the part of that size that is in STORE_STAGED. */
 uint64_t store_staged_size_get(struct store_txn *txn);

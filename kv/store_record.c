@@ -443,11 +443,17 @@ static void store_delete_long(struct store_txn *txn, enum store_table table, str
 #define STORE_SIZE_NAME SLICE_LITERAL("size")
 #define STORE_STAGED_SIZE_NAME SLICE_LITERAL("staged-size")
 
+static bool store_table_limits_itself(enum store_table table)
+{
+    return table == STORE_JOURNAL || table == STORE_SEQUENCE || table == STORE_KEY_HISTORY ||
+           table == STORE_KEY_HISTORY_SIZE;
+}
+
 /* Returns what a record adds to the logical size. The state machine depends on this formula, so it
  * must not change without a new feature level. */
 static int64_t store_record_size(enum store_table table, struct slice key, size_t value_bytes)
 {
-    if (table == STORE_META || table == STORE_JOURNAL || table == STORE_SEQUENCE) {
+    if (table == STORE_META || store_table_limits_itself(table)) {
         return 0;
     }
     return (int64_t)(key.size + value_bytes + STORE_RECORD_OVERHEAD_BYTES);
@@ -590,8 +596,8 @@ static void store_table_changes(struct store_txn *txn, enum store_table table)
 static bool store_table_is_bookkeeping(enum store_table table)
 {
     return table == STORE_META || table == STORE_INDEX || table == STORE_TOMBSTONE ||
-           table == STORE_LOCK_DELAY || table == STORE_JOURNAL || table == STORE_PRIMARY ||
-           table == STORE_CLAIM || table == STORE_SEQUENCE;
+           table == STORE_LOCK_DELAY || table == STORE_PRIMARY || table == STORE_CLAIM ||
+           store_table_limits_itself(table);
 }
 
 /* Returns an upper estimate of the space that a new record takes. */

@@ -52,6 +52,8 @@ static const struct {
     [STORE_QUERY_NAME] = {"PreparedQuery", true},
     [STORE_CLAIM] = {"KVS", true},
     [STORE_SEQUENCE] = {"Index", true},
+    [STORE_KEY_HISTORY] = {"KeyHistory", false},
+    [STORE_KEY_HISTORY_SIZE] = {"KeyHistory", true},
 };
 
 /* --- totals by name --- */

@@ -50,7 +50,8 @@ enum {
      * read them only after a consensus_read, which commits the transaction. */
     APPLY_LOOP_TABLES = 1 << STORE_INDEX | 1 << STORE_KV | 1 << STORE_TOMBSTONE |
                         1 << STORE_LOCK_DELAY | 1 << STORE_SESSION | 1 << STORE_SESSION_NODE |
-                        1 << STORE_SESSION_KEY | 1 << STORE_JOURNAL | 1 << STORE_SEQUENCE,
+                        1 << STORE_SESSION_KEY | 1 << STORE_JOURNAL | 1 << STORE_SEQUENCE |
+                        1 << STORE_KEY_HISTORY | 1 << STORE_KEY_HISTORY_SIZE,
 };
 
 /* Returns whether the local disk is too slow to wait for. */

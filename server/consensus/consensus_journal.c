@@ -67,6 +67,17 @@ static bool journal_takes_locks(struct consensus *consensus, struct slice comman
     return store_read_end(&txn) == STORE_OK && locks;
 }
 
+/* Returns true if the history of a key may need the command's origin, although the journal is off.
+ */
+static bool journal_serves_history(struct consensus *consensus, struct slice command)
+{
+    const enum command_type type = command_type_of(command_unwrap(command));
+
+    return !consensus->options.journal && (type == COMMAND_KV || type == COMMAND_TXN) &&
+           command_importance(command) == COMMAND_NOTABLE &&
+           consensus_feature_level(consensus) >= FEATURE_LEVEL_1_4;
+}
+
 /* --- origin: the circumstances that are attached to a command --- */
 
 /* Returns a copy of `origin`. If `origin` names no server, the copy gets this server's name. */
@@ -174,7 +185,14 @@ void consensus_propose_for(struct consensus *consensus, uint64_t sender, struct 
             write = malloc(sizeof(*write));
         }
         command_encode_journaled(&journaled, &entry, command);
-        command = journaled.failed ? command : buffer_slice(&journaled);
+    } else if (origin != NULL && journal_serves_history(consensus, inner)) {
+        struct journal_entry entry = *origin;
+
+        entry.text[JOURNAL_STATUS] = JOURNAL_OFF;
+        command_encode_journaled(&journaled, &entry, command);
+    }
+    if (journaled.size > 0 && !journaled.failed) {
+        command = buffer_slice(&journaled);
     }
     if (write != NULL) {
         *write = (struct noted_write){consensus, events, done, context};

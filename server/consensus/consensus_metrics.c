@@ -324,6 +324,7 @@ static int consensus_metrics_command(struct slice command)
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_READERS:
     case COMMAND_DISMISS:
+    case COMMAND_HISTORY_ERASE:
     case COMMAND_PRIMARY_EXPIRE:
     case COMMAND_EARLY_RECORD:
     case COMMAND_EARLY_END:

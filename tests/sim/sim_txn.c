@@ -11,7 +11,8 @@ enum {
     /* The tables that only the event loop reads. A change to any other is committed at once. */
     SIM_LOOP_TABLES = 1 << STORE_INDEX | 1 << STORE_KV | 1 << STORE_TOMBSTONE |
                       1 << STORE_LOCK_DELAY | 1 << STORE_SESSION | 1 << STORE_SESSION_NODE |
-                      1 << STORE_SESSION_KEY | 1 << STORE_JOURNAL | 1 << STORE_SEQUENCE,
+                      1 << STORE_SESSION_KEY | 1 << STORE_JOURNAL | 1 << STORE_SEQUENCE |
+                      1 << STORE_KEY_HISTORY | 1 << STORE_KEY_HISTORY_SIZE,
 };
 
 /* Returns true if a commit must fail. LMDB reuses free pages, so some commits succeed on a full

@@ -24,6 +24,7 @@ const struct http_route *const v1_routes[] = {
     v1_routes_journal,
     v1_routes_ui_keys,
     v1_routes_harm,
+    v1_routes_key_history,
     v1_routes_doctor,
     v1_routes_snapshot,
     v1_routes_coordinate,

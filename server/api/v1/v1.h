@@ -138,6 +138,7 @@ extern const struct http_route v1_routes_internal[]; /* endpoints that only clie
 extern const struct http_route v1_routes_journal[];
 extern const struct http_route v1_routes_ui_keys[];
 extern const struct http_route v1_routes_harm[];
+extern const struct http_route v1_routes_key_history[];
 extern const struct http_route v1_routes_kv[];
 extern const struct http_route v1_routes_misc[]; /* endpoints with fixed responses */
 extern const struct http_route v1_routes_operator[];

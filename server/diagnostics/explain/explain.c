@@ -612,6 +612,9 @@ static void explain_put_event(struct explain *explain, const struct event *event
     if (explain->question.of_cluster && found.entry.kind == JOURNAL_FENCE_STOPPED) {
         explain_put_stop(out, &found);
     }
+    if (journal_is_of_identity(found.entry.kind)) {
+        explain_put_identity(out, &found);
+    }
     if (ends_lock && !found.kept) {
         explain_put_change(out, &found, explain->question.now_ms);
     }

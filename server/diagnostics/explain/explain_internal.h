@@ -109,6 +109,8 @@ void explain_put_outage(struct buffer *out, const struct explain_case *found);
 void explain_put_restart(struct buffer *out, const struct explain_case *found, uint64_t now_ms);
 /* Appends the member Incident for a cluster's demotion in which the lock has kept its holder. */
 void explain_put_demotion(struct buffer *out, const struct explain_case *found);
+/* Appends the member Incident for an entry for which journal_is_of_identity is true. */
+void explain_put_identity(struct buffer *out, const struct explain_case *found);
 /* Appends the member Incident for a JOURNAL_FENCE_STOPPED. */
 void explain_put_stop(struct buffer *out, const struct explain_case *found);
 /* Returns when that stop happened. It is the time of the report if the member's is implausible. */

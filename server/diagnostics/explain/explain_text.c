@@ -71,13 +71,15 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_PROBLEM_ENDED] = "The cluster's problem[ ({Status})] ended",
     [JOURNAL_CLUSTER_DEMOTED] = "The primary {Status} was demoted",
     [JOURNAL_HOLDER_DEMOTED] = "{Member} reported that it had been demoted, but still held {Key}",
-    [JOURNAL_CONFIG_CHANGED] = "{Key} was changed[, and the cluster was {Status}]",
+    [JOURNAL_CONFIG_CHANGED] = "{Key} was changed[ ({Detail})][, and the cluster was {Status}]",
     [JOURNAL_CONFIG_DELETED] = "{Key} was deleted",
     [JOURNAL_POSTGRES_STOPPED] = "Patroni on {Node} reported in {Key} that PostgreSQL had stopped",
     [JOURNAL_FENCE_STOPPED] = "The fence of {Status} reported that it had stopped PostgreSQL",
     [JOURNAL_HOLDER_STOPPED] = "{Member} no longer reported a running leader[ ({Status})]",
     [JOURNAL_HOLDER_REPORTED] = "{Member} reported a new state or role[ ({Status}, {Detail})]",
     [JOURNAL_SWITCHOVER_REQUESTED] = "A switchover from {Member} was requested",
+    [JOURNAL_DATABASE_REPLACED] = "The database has been REPLACED",
+    [JOURNAL_CLUSTER_PROMOTED] = "The standby cluster was promoted",
 };
 
 static const char fence_advice[] =
@@ -166,6 +168,16 @@ static const struct diagnosis demoted = {
     "cluster-demoted", "standby_cluster was set in the cluster's configuration",
     "A standby cluster takes no writes. If that was not intended, remove standby_cluster with "
     "`patronictl edit-config`."};
+static const struct diagnosis cluster_promoted = {
+    "cluster-promoted", "standby_cluster was removed from the cluster's configuration",
+    "Patroni then makes its leader writable. Check that the cluster that it has followed takes no "
+    "writes."};
+static const struct diagnosis replaced = {
+    "database-replaced",
+    "the key initialize was deleted, and written again with a new system identifier",
+    "That is expected after pg_upgrade. Otherwise the new database may be empty, so stop the "
+    "applications, and keep the other members' data directories. `proconsul kv history` shows the "
+    "identifiers."};
 static const struct diagnosis promoted_again = {
     "primary-demoted", "Patroni demoted {Member} and promoted it again, while it kept the lock",
     "Check the Patroni log of {Member}. Patroni restarts PostgreSQL as read-only if it cannot "
@@ -297,6 +309,9 @@ static const struct diagnosis *diagnose(const struct explain_case *found)
 
     if (entry->kind == JOURNAL_FENCE_STOPPED) {
         return diagnose_stop(entry);
+    }
+    if (journal_is_of_identity(entry->kind)) {
+        return entry->kind == JOURNAL_DATABASE_REPLACED ? &replaced : &cluster_promoted;
     }
     if (entry->kind == JOURNAL_LEADER_ELECTED && found->missed.id != 0 &&
         (entry->since_ms == 0 || is_outage(entry))) {
@@ -489,7 +504,8 @@ static void put_evidence(struct buffer *out, const struct explain_case *found,
                  "Check {Check} was reported as {Status}[ through agent {Agent}][: {Detail}]");
     } else if (entry->text[JOURNAL_ADDRESS].size > 0 && entry->kind != JOURNAL_LOCK_REFUSED &&
                (entry->cause != JOURNAL_NO_CAUSE || entry->kind == JOURNAL_STATE_RESTORED ||
-                entry->kind == JOURNAL_FORMER_DISMISSED || journal_is_of_config(entry->kind))) {
+                entry->kind == JOURNAL_FORMER_DISMISSED || journal_is_of_config(entry->kind) ||
+                journal_is_of_identity(entry->kind))) {
         put_line(out, found, entry,
                  "The request came from {Address}[, through agent {Agent}][, with token "
                  "{Accessor}][ ({Token})].");

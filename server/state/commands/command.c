@@ -12,6 +12,7 @@
 #include "server/state/tables/coordinate.h"
 #include "server/state/tables/feature_level.h"
 #include "server/state/tables/guard.h"
+#include "server/state/tables/key_history.h"
 
 /* --- applying --- */
 
@@ -382,6 +383,9 @@ static bool apply_type(struct apply *apply, const struct command *command,
     case COMMAND_READERS:
         readers_finding_apply(primary, &command->readers);
         break;
+    case COMMAND_HISTORY_ERASE:
+        key_history_erase(txn, command->history_key);
+        break;
     case COMMAND_PRIMARY_EXPIRE:
         primary_expire(txn, command->wall_ms);
         break;
@@ -518,6 +522,7 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
     }
     const uint64_t cost_before = command_cost_of_work(txn->work);
     struct buffer end_records = {0};
+    struct key_history_recorder history;
     struct memo memo = {0};
 
     apply.stamp = (struct session_stamp){.term = term,
@@ -526,16 +531,18 @@ int command_apply(struct store_txn *txn, uint64_t term, uint64_t index, struct s
                                          .memo = command.type == COMMAND_RESTORE ? NULL : &memo};
     apply.offset = restore_index_offset(txn);
     apply.index += apply.offset;
+    key_history_record(&history, txn, command.journaled ? &command.origin : NULL);
     if (command.sequenced && !sequence_admit(txn, index, &command.sequence)) {
         result->status = COMMAND_REFUSED;
         result->superseded = true;
         (void)errmsg_fail(&result->error, "the write was cancelled, because a later one through "
                                           "the same agent has overtaken it, try again");
-    } else if (command.journaled) {
+    } else if (command.journaled && !journal_is_off(&command.origin)) {
         apply_journaled(&apply, &command);
     } else {
         apply_command(&apply, &command);
     }
+    txn->kv_hook = NULL;
     result->cost = command_cost_of_work(txn->work) - cost_before;
     store_require_memory(txn, !apply.ended.failed);
     if (store_ok(txn)) {

@@ -47,6 +47,9 @@ static int authorize_command(const struct caller *caller, struct guard *guard,
     case COMMAND_DISMISS:
         may = caller_may(caller, RESOURCE_KEY, command->dismissal.leader_key, ACCESS_WRITE);
         break;
+    case COMMAND_HISTORY_ERASE:
+        may = caller_may(caller, RESOURCE_KEY, command->history_key, ACCESS_WRITE);
+        break;
     case COMMAND_AUTOPILOT:
         may = caller_may(caller, RESOURCE_OPERATOR, SLICE_EMPTY, ACCESS_WRITE);
         break;

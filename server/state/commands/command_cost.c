@@ -14,7 +14,8 @@
  * - Write or delete a key, token, policy, role, prepared query or setting: 1. A token's links
  *   add 512, and a session's queries or a refused lock's search of the journal 256.
  * - The same for a key of Patroni: P, the cluster's ties and their checks, and for a member key
- *   1024 instances and C. In a full table, every 128th new claim reads all 8192.
+ *   1024 instances and C. In a full table, every 128th new claim reads all 8192. A key with a
+ *   history rewrites that, and one other.
  * - Delete a tree, or reap: 65,536 keys. Reaping and a new leader also visit all lock-delays.
  * - Create a session: 256 checks, and a write of each of the 64 checks that follow it.
  * - End a session, also for an early failover: L, and the same 64 writes.

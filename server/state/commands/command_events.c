@@ -3,17 +3,22 @@
 #include "server/state/commands/command_events.h"
 
 #include "server/state/commands/command_internal.h"
+#include "server/state/patroni/patroni_diff.h"
 #include "server/state/patroni/patroni_fence.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_keys.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/feature_level.h"
 
+/* The settings of a command's configurations are compared up to this total size. */
+enum { COMPARED_BYTES_MAX = 256 * 1024 };
+
 struct search {
     struct store_txn *txn;
     const struct journal_entry *origin;
     struct buffer *out;
     size_t keys; /* the keys of deleted trees that have been examined */
+    size_t compared_bytes;
 };
 
 static void search_add(struct search *search, const struct journal_entry *entry)
@@ -43,6 +48,33 @@ static struct slice pause_change(struct slice before, struct slice after)
     return SLICE_EMPTY;
 }
 
+/* Appends the names of the settings that differ, as far as they fit into a text of the journal. */
+static void put_changed_names(struct search *search, struct buffer *out, struct slice before,
+                              struct slice after)
+{
+    const size_t room = JOURNAL_TEXT_BYTES_MAX - strlen(", and 1000000 more");
+    const char *name;
+    json_t *change;
+    size_t named = 0;
+
+    search->compared_bytes += before.size + after.size;
+    if (search->compared_bytes > COMPARED_BYTES_MAX) {
+        return;
+    }
+    json_t *changes = patroni_diff(before, after);
+
+    json_object_foreach(changes, name, change)
+    {
+        if (out->size + strlen(", ") + strlen(name) <= room) {
+            buffer_printf(out, "%s%s", named++ > 0 ? ", " : "", name);
+        }
+    }
+    if (named > 0 && named < json_object_size(changes)) {
+        buffer_printf(out, ", and %zu more", json_object_size(changes) - named);
+    }
+    json_decref(changes);
+}
+
 /* `value` is NULL for a deletion. */
 static void search_config(struct search *search, struct slice key, const struct slice *value)
 {
@@ -61,9 +93,14 @@ static void search_config(struct search *search, struct slice key, const struct 
         entry.kind = JOURNAL_CONFIG_DELETED;
         search_add(search, &entry);
     } else if (value != NULL && !slice_equal(old.value, *value)) {
+        struct buffer names = {0};
+
+        put_changed_names(search, &names, old.value, *value);
         entry.kind = JOURNAL_CONFIG_CHANGED;
         entry.text[JOURNAL_STATUS] = pause_change(old.value, *value);
+        entry.text[JOURNAL_DETAIL] = buffer_slice(&names);
         search_add(search, &entry);
+        buffer_deinit(&names);
     }
 }
 

@@ -47,6 +47,7 @@ struct command {
             struct slice service_id;
             struct slice check_id;
         } deregister;
+        struct slice history_key;
         uint64_t tombstone_index;
         struct slice txn_ops;
         struct {

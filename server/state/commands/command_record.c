@@ -8,6 +8,7 @@
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/coordinate.h"
 #include "server/state/tables/guard.h"
+#include "server/state/tables/key_history.h"
 
 enum {
     COMMAND_STAMP_OFFSET = 2, /* The timestamp follows the version and type bytes. */
@@ -220,6 +221,12 @@ void command_encode_dismiss(struct buffer *out, const struct claim_dismissal *di
     buffer_put_string(out, dismissal->member);
 }
 
+void command_encode_history_erase(struct buffer *out, struct slice key)
+{
+    encode_header_at(out, COMMAND_HISTORY_ERASE, FEATURE_LEVEL_1_4);
+    buffer_append_slice(out, key);
+}
+
 void command_encode_primary_expire(struct buffer *out, uint64_t wall_ms)
 {
     encode_header_at(out, COMMAND_PRIMARY_EXPIRE, FEATURE_LEVEL_MIN);
@@ -330,7 +337,7 @@ enum command_importance command_importance(struct slice command)
         struct command write;
 
         if (verb > COMMAND_KV_UNLOCK || (command_decode(command, &write) &&
-                                         (slice_take_suffix(&write.kv.key, PATRONI_CONFIG) ||
+                                         (key_history_concerns(write.kv.key, &(struct slice){0}) ||
                                           slice_take_suffix(&write.kv.key, PATRONI_FAILOVER)))) {
             return COMMAND_NOTABLE;
         }
@@ -415,6 +422,7 @@ bool command_grows(struct slice command)
     case COMMAND_PRIMARY_KEEP:
     case COMMAND_READERS:
     case COMMAND_DISMISS:
+    case COMMAND_HISTORY_ERASE:
     case COMMAND_PRIMARY_EXPIRE:
     case COMMAND_EARLY_RECORD:
     case COMMAND_EARLY_END:
@@ -659,6 +667,9 @@ static bool decode_plain(struct slice bytes, struct command *out)
         out->dismissal.leader_key = reader_string(&reader);
         out->dismissal.member = reader_string(&reader);
         return reader_done(&reader) && version >= FEATURE_LEVEL_0_5;
+    case COMMAND_HISTORY_ERASE:
+        out->history_key = rest;
+        return rest.size <= PRIMARY_KEY_BYTES_MAX && version >= FEATURE_LEVEL_1_4;
     case COMMAND_PRIMARY_EXPIRE:
         out->wall_ms = reader_u64(&reader);
         return reader_done(&reader) && version >= FEATURE_LEVEL_0_5 && out->wall_ms > 0;

@@ -13,6 +13,7 @@
 #include "server/state/primary/primary_write.h"
 #include "server/state/readers/readers.h"
 #include "server/state/tables/acl.h"
+#include "server/state/tables/key_history.h"
 
 bool restore_takes(enum store_table table)
 {
@@ -608,6 +609,7 @@ static void state_replace(struct store_txn *txn, const struct restore_plan *plan
     acl_lasting_put(txn, index, store_bytes(txn, &lasting));
     buffer_deinit(&lasting);
     service_indexes_prune(txn);
+    key_history_trim(txn);
     if (!keeps.sessions) {
         session_lock_delay_restart(txn, stamp);
     }

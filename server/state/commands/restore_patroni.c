@@ -11,6 +11,7 @@
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/claim.h"
 #include "server/state/tables/feature_level.h"
+#include "server/state/tables/key_history.h"
 
 /* These sets are kept in STORE_STAGED, under the numbers of tables that no backup transfers. */
 #define KNOWN_CLUSTERS STORE_INDEX
@@ -130,6 +131,18 @@ static void visit_entry(struct pass *pass, struct slice key, struct slice value)
         spare(pass, key, value);
         restore_record_put(&pass->edits.puts, SPARED_SESSIONS,
                            slice_from((const char *)entry.session.bytes, UUID_BYTES), SLICE_EMPTY);
+    }
+}
+
+/* A cluster that keeps its keys gets no history from the backup, which may have erased values. */
+static void visit_history(struct pass *pass, struct slice key, struct slice value)
+{
+    struct slice prefix;
+
+    if (key_history_concerns(key, &prefix) &&
+        (pass->staged ? restore_is_staged(pass->txn, KNOWN_CLUSTERS, prefix)
+                      : is_cluster(pass, prefix))) {
+        spare(pass, key, value);
     }
 }
 
@@ -295,13 +308,10 @@ void restore_spare_patroni(struct store_txn *txn, uint64_t index, bool keeps_ses
         enum store_table table;
         pass_visit visit;
     } passes[] = {
-        {STORE_KV, find_cluster},
-        {STORE_KV, visit_entry},
-        {STORE_SESSION, visit_session},
-        {STORE_PRIMARY, visit_primary},
-        {STORE_CLAIM, visit_claim},
-        {STORE_NODE, visit_node},
-        {STORE_SERVICE, visit_registration},
+        {STORE_KV, find_cluster},           {STORE_KV, visit_entry},
+        {STORE_KEY_HISTORY, visit_history}, {STORE_SESSION, visit_session},
+        {STORE_PRIMARY, visit_primary},     {STORE_CLAIM, visit_claim},
+        {STORE_NODE, visit_node},           {STORE_SERVICE, visit_registration},
         {STORE_CHECK, visit_registration},
     };
 

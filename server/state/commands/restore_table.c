@@ -25,6 +25,7 @@
 #include "server/state/tables/acl.h"
 #include "server/state/tables/coordinate.h"
 #include "server/state/tables/journal.h"
+#include "server/state/tables/key_history.h"
 
 /* Maximum length of a KV key in a backup. */
 enum { RESTORE_KEY_BYTES_MAX = 64 * 1024 };
@@ -484,6 +485,27 @@ static void query_deleted(struct store_txn *txn, struct slice key, uint64_t inde
     query_changed(txn, index);
 }
 
+/* --- the history of keys --- */
+
+static bool history_valid(struct slice key, struct slice value)
+{
+    return key_history_concerns(key, &(struct slice){0}) &&
+           key_history_decode(value, &(struct key_history){0});
+}
+
+static enum feature_level history_level(struct slice value)
+{
+    (void)value;
+    return FEATURE_LEVEL_1_4;
+}
+
+static void history_derive(struct store_txn *txn, struct slice key, struct slice value,
+                           uint64_t index)
+{
+    (void)index;
+    key_history_count(txn, key, value.size);
+}
+
 /* --- descriptors --- */
 
 /* Services must precede checks, because check_adopt reads the restored services. */
@@ -574,6 +596,13 @@ const struct restore_table restore_tables[] = {
         .table = STORE_CLAIM,
         .level_of = claim_record_level,
         .valid = claim_record_valid,
+    },
+    {
+        .table = STORE_KEY_HISTORY,
+        .secondary = STORE_KEY_HISTORY_SIZE,
+        .level_of = history_level,
+        .valid = history_valid,
+        .derive = history_derive,
     },
 };
 const size_t restore_table_count = ARRAY_COUNT(restore_tables);

@@ -20,6 +20,7 @@
 #include "server/state/commands/command_internal.h"
 #include "server/state/patroni/patroni_fence.h"
 #include "server/state/patroni/patroni_read.h"
+#include "server/state/tables/key_history.h"
 
 #define STATE_LIMIT_KEY SLICE_LITERAL("state-limit")
 
@@ -347,6 +348,16 @@ static uint64_t count_records(struct store_txn *txn)
            store_table_count(txn, STORE_CHECK) + store_table_count(txn, STORE_ACL);
 }
 
+/* Returns the size of the staged histories of keys, as far as their own limit covers it. */
+static uint64_t staged_history_bytes(struct store_txn *txn)
+{
+    const char table = STORE_KEY_HISTORY;
+    int64_t left = KEY_HISTORY_BYTES_MAX;
+
+    charge_records(txn, STORE_STAGED, slice_from(&table, 1), &left);
+    return (uint64_t)(KEY_HISTORY_BYTES_MAX - (left > 0 ? left : 0));
+}
+
 struct state_growth state_growth_begin(struct store_txn *txn, struct slice command)
 {
     const uint64_t most_bytes = (uint64_t)STATE_GROWTH_FACTOR * command.size +
@@ -378,7 +389,8 @@ bool state_growth_fits(const struct state_growth *growth, struct store_txn *txn,
     assert(growth->near_limit);
     if (command->type == COMMAND_RESTORE) {
         /* A staged record has one more byte, and a backup of a full state must fit. */
-        return staged - staged / STORE_RECORD_OVERHEAD_BYTES <= reserve_from + reserve;
+        return staged - staged / STORE_RECORD_OVERHEAD_BYTES <=
+               reserve_from + reserve + staged_history_bytes(txn);
     }
     if (total <= growth->before.bytes || bytes <= start) {
         return true;

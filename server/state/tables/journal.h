@@ -99,6 +99,10 @@ enum journal_kind {
     JOURNAL_HOLDER_STOPPED,
     JOURNAL_HOLDER_REPORTED,
     JOURNAL_SWITCHOVER_REQUESTED,
+    /* The next two kinds need FEATURE_LEVEL_1_4, and have the cluster's leader key. It has got a
+     * new system identifier, or has ceased to be a standby cluster (key_history.h). */
+    JOURNAL_DATABASE_REPLACED,
+    JOURNAL_CLUSTER_PROMOTED,
     JOURNAL_KINDS
 };
 
@@ -225,6 +229,22 @@ static inline bool journal_is_of_holder(enum journal_kind kind)
 {
     return kind == JOURNAL_HOLDER_DEMOTED || kind == JOURNAL_HOLDER_STOPPED ||
            kind == JOURNAL_HOLDER_REPORTED;
+}
+
+/* Returns true if entries of this kind say that a Patroni cluster is no longer what it was. */
+static inline bool journal_is_of_identity(enum journal_kind kind)
+{
+    return kind == JOURNAL_DATABASE_REPLACED || kind == JOURNAL_CLUSTER_PROMOTED;
+}
+
+/* The Status of an origin that only the history of keys may use, because the proposing server has
+ * no journal. This needs FEATURE_LEVEL_1_4. */
+#define JOURNAL_OFF SLICE_LITERAL("journal-off")
+
+/* Returns true for such an origin. */
+static inline bool journal_is_off(const struct journal_entry *origin)
+{
+    return origin->kind == JOURNAL_ORIGIN && slice_equal(origin->text[JOURNAL_STATUS], JOURNAL_OFF);
 }
 
 /* When a demoted holder is the primary again, the leader writes a JOURNAL_PROBLEM_ENDED with this

@@ -101,8 +101,7 @@ static void a_full_store_accepts_only_bookkeeping_writes(void **state)
     for (int table = 0; table < STORE_TABLE_COUNT; table++) {
         const bool taken = table == STORE_META || table == STORE_INDEX ||
                            table == STORE_TOMBSTONE || table == STORE_LOCK_DELAY ||
-                           table == STORE_JOURNAL || table == STORE_PRIMARY ||
-                           table == STORE_CLAIM || table == STORE_SEQUENCE;
+                           table == STORE_JOURNAL || table == STORE_PRIMARY || table >= STORE_CLAIM;
         store_write_begin(fixture.store, &txn);
         store_put(&txn, (enum store_table)table, text("new"), text("value"));
         check_rc(txn.failure, taken ? STORE_OK : STORE_EFULL);

@@ -46,10 +46,14 @@ static bool key_split(struct store_txn *txn, struct slice key, struct slice *pre
            (patroni_key_split(key, prefix, suffix) && feature_level_get(txn) >= FEATURE_LEVEL_1_4);
 }
 
+static bool is_known(struct pass *pass, struct slice prefix)
+{
+    return restore_is_staged(pass->txn, KNOWN_CLUSTERS, prefix);
+}
+
 static bool is_cluster(struct pass *pass, struct slice prefix)
 {
-    return restore_is_staged(pass->txn, KNOWN_CLUSTERS, prefix) ||
-           restore_is_staged(pass->txn, LOST_CLUSTERS, prefix);
+    return is_known(pass, prefix) || restore_is_staged(pass->txn, LOST_CLUSTERS, prefix);
 }
 
 /* Returns true if the locks below `prefix` stay as they are. What follows from them must too. */
@@ -140,8 +144,7 @@ static void visit_history(struct pass *pass, struct slice key, struct slice valu
     struct slice prefix;
 
     if (key_history_concerns(key, &prefix) &&
-        (pass->staged ? restore_is_staged(pass->txn, KNOWN_CLUSTERS, prefix)
-                      : is_cluster(pass, prefix))) {
+        (pass->staged ? is_known(pass, prefix) : is_cluster(pass, prefix))) {
         spare(pass, key, value);
     }
 }

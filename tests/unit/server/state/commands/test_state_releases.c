@@ -11,7 +11,7 @@
 #include "tests/unit/support/unit.h"
 
 /* The command types that no release has yet, each surrounded by spaces. */
-static const char unreleased_types[] = " COMMAND_SEQUENCED ";
+static const char unreleased_types[] = " COMMAND_SEQUENCED COMMAND_HISTORY_ERASE ";
 
 /* The types of the replayed commands that have changed the state. */
 static bool effective[UINT8_MAX + 1];

@@ -51,6 +51,8 @@ extern const struct cli_command cli_tls_commands[];
 /* `agent`: runs a server or a client agent until it shuts down. Returns 1 if the configuration is
  * invalid or startup fails. */
 int cli_agent(const struct cli_call *call);
+/* `alias set`: creates or moves an alias. Returns 1 if it is refused or a request fails. */
+int cli_alias_set(const struct cli_call *call);
 /* `operator autopilot get-config`: prints the autopilot configuration. Returns 1 if the request
  * fails. */
 int cli_autopilot_get(const struct cli_call *call);
@@ -160,6 +162,9 @@ int cli_fail_diagnosis(const struct cli_call *call, const char *action, int stat
                        const char *reason);
 /* `operator patroni dismiss`: ends a warning. Returns 1 if there is none or the request fails. */
 int cli_patroni_dismiss(const struct cli_call *call);
+/* `operator patroni stopped`: returns 0 if no PostgreSQL process uses a data directory, 2 if one
+ * does, and 1 if that cannot be told. */
+int cli_patroni_stopped(const struct cli_call *call);
 /* `operator raft list-peers`: prints the Raft configuration. Returns 1 if the request fails. */
 int cli_raft_list_peers(const struct cli_call *call);
 /* `operator raft remove-peer`: removes a server from the Raft configuration. Returns 1 if the

@@ -252,6 +252,24 @@ static const struct cli_option version_options[] = {
     CLI_END,
 };
 
+static const struct cli_option alias_set_options[] = {
+    {"force", CLI_SWITCH, NULL, "Accepts a cluster that does not exist or has no primary."},
+    CLI_END,
+};
+static const struct cli_command alias_commands[] = {
+    {.name = "set",
+     .synopsis = "Creates an alias for a cluster's primary, or moves it to another cluster",
+     .arguments = "[options] ALIAS CLUSTER",
+     .about = "master.ALIAS.service.consul then leads to the primary of CLUSTER, which is a scope "
+              "or a service. Open connections do not follow, so fence the former cluster first. "
+              "See docs/how-to/maintenance.md#create-an-alias.",
+     .options = alias_set_options,
+     .arguments_max = 2,
+     .examples = "alias set shop green",
+     .run = cli_alias_set},
+    CLI_END,
+};
+
 const struct cli_command cli_commands[] = {
     {.name = "acl",
      .synopsis = "Manages ACL tokens, policies and roles",
@@ -262,6 +280,10 @@ const struct cli_command cli_commands[] = {
      .raw = true,
      .examples = "agent -dev\nagent -config-dir /etc/proconsul.d",
      .run = cli_agent},
+    {.name = "alias",
+     .synopsis = "Gives a primary a name that can move to another cluster",
+     .native = true,
+     .commands = alias_commands},
     {.name = "catalog",
      .synopsis = "Lists datacenters, nodes and services",
      .arguments = "<subcommand> [options] [args]",

@@ -160,6 +160,16 @@ static const struct cli_command patroni_commands[] = {
      .report = true,
      .monitors = true,
      .run = cli_status},
+    {.name = "stopped",
+     .synopsis = "Checks that no PostgreSQL process uses a data directory",
+     .arguments = "DIRECTORY",
+     .about = "Run it as root on the member's host. Other clusters of the host do not count. The "
+              "exit status is 0 if there is no such process, 2 if there is one, and 1 if the "
+              "command cannot tell.",
+     .local = true,
+     .arguments_max = 1,
+     .examples = "operator patroni stopped /var/lib/postgresql/patroni",
+     .run = cli_patroni_stopped},
     CLI_END,
 };
 const struct cli_command cli_operator_commands[] = {

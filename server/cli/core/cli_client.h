@@ -61,6 +61,7 @@ struct cli_response {
     bool unreachable;      /* No connection could be made, so nothing was sent. */
     bool timed_out;        /* The peer was silent for the request's `silence_s`. */
     bool handshake_failed; /* The port accepted the connection, but the TLS handshake failed. */
+    bool filtered;         /* The response says that ACLs have hidden a part of it. */
     bool denies;           /* The response says that ACLs deny by default. */
 };
 

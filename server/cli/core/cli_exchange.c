@@ -350,6 +350,7 @@ static int exchange_run(struct exchange *exchange, struct slice head)
     }
     exchange->response->status = (int)http_response_status(&exchange->parser);
     exchange->response->index = http_response_index(&exchange->parser);
+    exchange->response->filtered = exchange->parser.filtered;
     exchange->response->denies = exchange->parser.denies;
     return 0;
 }

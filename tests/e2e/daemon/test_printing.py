@@ -31,7 +31,7 @@ ID = "11111111-2222-3333-4444-555555555555"
 LOCAL = """agent, completion, exec, keygen, login, logout, manual, operator log dump,
     operator log verify, site add, site create, site generate, site reissue, site remove,
     site revoke, site rotate, tls ca create, tls cert create, troubleshoot ports, validate,
-    runbook, version, fence, fence hook, fence install, fence remove"""
+    runbook, version, fence, fence hook, fence install, fence remove, operator patroni stopped"""
 FROM_FILES = """snapshot decode, snapshot inspect, operator snapshot dump,
     operator snapshot verify"""
 # Apart from errors, these print only their arguments, IDs, numbers and the servers' settings.
@@ -41,7 +41,7 @@ NO_NAMES = """acl bootstrap, acl policy create, acl policy delete, acl replicati
     kv delete, kv import, kv put, leave, lock, operator autopilot get-config,
     operator autopilot set-config, operator patroni dismiss, operator raft remove-peer,
     operator raft transfer-leader, operator snapshot verify, operator usage instances, reload, rtt,
-    services deregister, services register, session destroy, snapshot save"""
+    services deregister, services register, session destroy, snapshot save, alias set"""
 # The test cannot give these a name through the API: they show gossip, Raft, the log or Consul.
 FROM_A_FAKE = "members, monitor, operator autopilot state, operator raft list-peers, migrate"
 
@@ -51,6 +51,7 @@ ARGUMENTS = {
     "acl role create": "-name=r -policy-id=" + ID,
     "acl token create": "-policy-id=" + ID,
     "acl set-agent-token": "agent " + ID,
+    "alias set": "-force a b",
     "event": "-name=e",
     "keyring": "-list",
     "kv import": '[{"key":"k"}]',

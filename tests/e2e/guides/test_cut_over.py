@@ -89,7 +89,7 @@ class Clusters:
             text = text.replace("PGCONNECT_TIMEOUT=10", "PGCONNECT_TIMEOUT=200")
             text = text.replace("lock_timeout=30s", "lock_timeout=200s")
             pathlib.Path(self.directory, path.name).write_text(text, encoding="utf-8")
-        shell = "curl() { echo 'the alias is registered'; }\n" + script
+        shell = "proconsul() { echo 'the alias is registered'; }\n" + script
         done = run_program(["bash"], input=shell, env=self.env, timeout=300, check=False)
         return done.stdout + done.stderr
 

@@ -123,8 +123,9 @@ def repair_denied_replica(site, reader):
 
     # A process with PostgreSQL's name outlives Patroni. The copy must stay empty.
     site.run("db-13", "cp /bin/sleep /opt/postgres")
-    site.run("db-13", "systemd-run --unit=survivor --uid=postgres /opt/postgres infinity")
-    assert_rebuild_is_refused(site, reader, r"\|\n$")
+    survivor = "--unit=survivor --uid=postgres --working-directory=" + DATA
+    site.run("db-13", "systemd-run %s /opt/postgres infinity" % survivor)
+    assert_rebuild_is_refused(site, reader, "PostgreSQL is running")
     site.run("db-13", "systemctl stop survivor; rmdir /var/lib/postgresql/before-rebuild")
 
     # An obstacle appears during the copy.
@@ -150,7 +151,7 @@ def repair_diverged_replica(site, reader):
 
 def repair_hanging_primary(site, reader):
     """A stalled process makes the first stop time out. Patroni must be gone before the copy."""
-    site.run("db-11", "pkill -STOP -u postgres -f '^postgres: .*checkpointer'")
+    site.run("db-11", "pkill -STOP -P $(head -n 1 %s/postmaster.pid) -f checkpointer" % DATA)
     with reader.replacing("-m fast", "-m fast -t 1"):
         assert "server does not shut down" in reader.refused_repair()
     with reader.replacing("-m fast", "-m immediate"):
@@ -171,10 +172,9 @@ def assert_start_is_refused(site):
 
 
 def repair_crashed_primary(site, reader):
-    """The process in the stale postmaster.pid survives. harm() finds the commits in the copy."""
+    """harm() finds the commits in the copy, and the process in the stale postmaster.pid alive."""
     assert_start_is_refused(site)
     reader.repair()
-    site.run("db-11", "systemctl is-active bystander")
     assert len(site.rows_missing_on(site.primary)) == UNREPLICATED_ROWS
 
 

@@ -9,7 +9,14 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from harness.database import pg_bin
-from harness.topics.runbook_site import AGENTS, DATABASES, PATRONICTL, UNITS, RunbookSite
+from harness.topics.runbook_site import (
+    AGENTS,
+    DATABASES,
+    OTHER_POSTMASTER,
+    PATRONICTL,
+    UNITS,
+    RunbookSite,
+)
 from harness.waiting import wait_for
 
 Cause = Callable[[RunbookSite], None]
@@ -173,17 +180,12 @@ def wait_successor(site: RunbookSite, former: str = "db-11") -> None:
 
 def crash_primary(site: RunbookSite) -> None:
     """db-11 crashes with commits that only it has, and boots without Patroni after the failover.
-    Its postmaster.pid then names the process of the unit `bystander`, which runs as postgres."""
+    Its postmaster.pid then names the postmaster of the host's other cluster."""
     add_unreplicated_rows(site, "db-11")
     site.crash("db-11")
     wait_successor(site)
     boot(site, "db-11")
-    site.run(
-        "db-11",
-        f"""systemd-run --unit=bystander --uid=postgres sleep infinity
-        sed -i "1s/.*/$(systemctl show -p MainPID --value bystander)/" {DATA}/postmaster.pid""",
-    )
-    site.undo.callback(site.run, "db-11", "systemctl stop bystander")
+    site.run("db-11", f'sed -i "1s/.*/$({OTHER_POSTMASTER})/" {DATA}/postmaster.pid')
     remove_copies_later(site, "db-11")
 
 
@@ -199,7 +201,7 @@ def patroni_hangs(site: RunbookSite) -> None:
     site.wait_output("app-21", "proconsul status shop", "Would fail over: yes")
 
 
-@fault("former-primary", "may have two primaries", "(?m)^0$", patroni=BOTH)
+@fault("former-primary", "may have two primaries", "No PostgreSQL process", patroni=BOTH)
 def host_crashed(site: RunbookSite) -> None:
     """Writes failed for a while, and the monitoring has reported a critical problem since."""
     crash_primary(site)

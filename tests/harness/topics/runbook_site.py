@@ -1,5 +1,6 @@
 """The site of the runbooks' examples: the tutorial's four hosts, and `admin` with the site
-directory. Each host boots systemd, with the shipped units, a journal and an SSH server."""
+directory. Each host boots systemd, with the shipped units, a journal and an SSH server. Each
+database host also runs the PostgreSQL of another cluster, which no repair may disturb."""
 import contextlib
 import glob
 import json
@@ -51,6 +52,14 @@ systemctl daemon-reload
 systemctl start systemd-journald
 systemctl start copy-log ssh
 """
+# The port is that of the deployment guide's second cluster. No fault fills or saves this volume.
+OTHER_CLUSTER = f"""
+mount -t tmpfs -o mode=755 srv /srv
+install -d -o postgres /srv/billing
+cd /; runuser -u postgres -- {pg_bin()}/initdb -N --wal-segsize 1 /srv/billing
+systemd-run --unit=billing --uid=postgres {pg_bin()}/postgres -D /srv/billing -p 5433 -F -B 128
+"""
+OTHER_POSTMASTER = "systemctl show -P MainPID billing"
 FAKE_CLOCK = """[Service]
 Environment=LD_PRELOAD=%s FAKETIME_TIMESTAMP_FILE=/etc/clock FAKETIME_CACHE_DURATION=1
 Environment=FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_FORCE_MONOTONIC_FIX=0 FAKETIME_DISABLE_SHM=1
@@ -215,6 +224,8 @@ class RunbookSite:
             "StandardOutput=append:%s\n" % log
         )
         self.run(host.name, PREPARE.format(name=host.name))
+        if host.name in DATABASES:
+            self.run(host.name, OTHER_CLUSTER)
 
     def _install(self, name: str) -> None:
         files = "%s/site/hosts/%s" % (self.hosts["admin"].directory, name)
@@ -365,6 +376,10 @@ class RunbookSite:
                 found.append("the primary has moved from %s to %s" % (self.primary, primaries[0]))
             if lost := self._lost_rows(primaries[0]):
                 found.append("%d committed rows are lost" % len(lost))
+        for name in DATABASES:
+            ready = pg_bin() + "/pg_isready -h 127.0.0.1 -p 5433"
+            if self.hosts[name].systemd and "accepting" not in self.run(name, ready, check=False):
+                found.append("the other cluster on %s has stopped" % name)
         for key in ("app/owner", "service/shop/initialize", "service/shop/config"):
             if "No key exists" in self.manage("db-11", "kv get " + key, check=False):
                 found.append("the key %s is lost" % key)

@@ -28,7 +28,7 @@ RECORDING = threading.Lock()
 VERBOSE = re.compile(r"proconsul (status|doctor|explain)|patronictl|journalctl")
 ESSENTIAL = re.compile(
     r"Cause:|Commits: no|Would fail over: no|^shop +(warning|critical)|\[patroni-denied\]"
-    r"|\| Leader |Success:|^0$"
+    r"|\| Leader |Success:|^No PostgreSQL process"
 )
 # An entry is a line with the deeply indented lines that continue it.
 ENTRY = re.compile(r"(?m)^.*\S.*\n(?: {10,}(?![A-Z][\w ]*: )\S.*\n)*")

@@ -169,6 +169,10 @@ size_t agent_unreported_checks(const struct agent *agent);
  * none. Sets `*service` to the name of its service, which is empty for a check of the node. Both
  * are valid until the agent next changes. */
 const char *agent_first_rejected(const struct agent *agent, struct slice *service);
+/* Finds a check in the configuration that does not run, because its service is not registered.
+ * Returns false if there is none. Both IDs are valid until the next reload. */
+bool agent_first_waiting(const struct agent *agent, struct slice *check_id,
+                         struct slice *service_id);
 /* These functions return the used fraction of the limit on services or on checks. It is 1 if a
  * further registration would fail. */
 double agent_services_used(const struct agent *agent);

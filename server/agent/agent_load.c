@@ -318,6 +318,24 @@ static bool agent_has_owner(const struct agent *agent, struct slice service_id)
     return service_id.size == 0 || (service != NULL && !service->stale);
 }
 
+bool agent_first_waiting(const struct agent *agent, struct slice *check_id,
+                         struct slice *service_id)
+{
+    for (size_t i = 0; i < json_array_size(agent->config->checks); i++) {
+        struct agent_check_input input = {.json = json_array_get(agent->config->checks, i),
+                                          .from_config = true};
+        struct errmsg err;
+
+        if (agent_check_validate(&input, &agent->scripts, AGENT_ORIGIN_FILE, &err) == AGENT_OK &&
+            !agent_has_owner(agent, input.service_id)) {
+            *check_id = input.id;
+            *service_id = input.service_id;
+            return true;
+        }
+    }
+    return false;
+}
+
 static bool agent_check_id_is_taken(const struct agent *agent, struct slice id)
 {
     const struct agent_check *check = agent_check_find_any(agent, id);

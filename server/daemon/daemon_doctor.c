@@ -67,10 +67,16 @@ static void inspect_backup(const struct backup_status *backup, struct doctor_fin
 static void inspect_gossip(const struct daemon *daemon, struct doctor_findings *findings)
 {
     const struct config *config = daemon->config;
-    const size_t keys = gossip_keyring(pool_gossip(membership_pool(daemon->membership)))->count;
+    const struct gossip_keyring *keyring =
+        gossip_keyring(pool_gossip(membership_pool(daemon->membership)));
+    const struct gossip_key *configured = &membership_key_setting(daemon->membership)->key;
+    const size_t keys = keyring->count;
 
     if (keys > 1) {
         doctor_add(findings, DOCTOR_KEYRING_ROTATION, host, "%zu", keys);
+    }
+    if (keys > 0 && configured->size > 0 && !keyring_has(keyring, configured)) {
+        doctor_add(findings, DOCTOR_ENCRYPT_OUTDATED, host, "%s", "");
     }
     if (keys > 0 && !(config->encrypt_verify_outgoing && config->encrypt_verify_incoming)) {
         doctor_add(findings, DOCTOR_GOSSIP_UNVERIFIED, host, "encrypt_verify_%s",
@@ -148,7 +154,7 @@ static void inspect_size(const struct daemon_size *size, struct doctor_findings 
 
 static void inspect_registrations(const struct agent *agent, struct doctor_findings *findings)
 {
-    struct slice service;
+    struct slice service, check;
     const char *id = agent_first_rejected(agent, &service);
     const struct catalog_service *inherited = agent_first_inherited(agent);
 
@@ -160,6 +166,12 @@ static void inspect_registrations(const struct agent *agent, struct doctor_findi
         doctor_add(findings, DOCTOR_REGISTRATION_LOST,
                    (struct doctor_subject){.about_service = inherited->name}, "%.*s",
                    (int)inherited->id.size, inherited->id.data);
+    }
+    if (agent_first_waiting(agent, &check, &service)) {
+        doctor_add(findings, DOCTOR_CHECK_WAITING,
+                   (struct doctor_subject){.about_service = service},
+                   "%.*s waits for the service %.*s", (int)check.size, check.data,
+                   (int)service.size, service.data);
     }
 }
 

@@ -16,6 +16,8 @@
 /* RuntimeDirectory= in the systemd unit. It exists only while the service runs. */
 #define PREFLIGHT_RUNTIME_DIRECTORY "/run/proconsul/"
 
+enum { PREFLIGHT_LINKS_MAX = 40 }; /* Linux follows no more symbolic links in one path. */
+
 /* Reports a problem with the setting `key` unless files can be created in `directory`. A missing
  * directory is accepted if it is `created` at startup. */
 static void preflight_directory(const char *key, struct slice directory, bool created,
@@ -78,6 +80,72 @@ static void preflight_sockets(const struct config *config, const char *key, cons
     }
 }
 
+/* Follows `path` from the directory in `out`, which is empty for the root. Unlike realpath(), it
+ * accepts parts that do not exist yet, also behind a symbolic link. Each link uses up one of
+ * `*links`, which bounds the recursion. */
+static void preflight_follow(struct slice path, struct buffer *out, int *links)
+{
+    if (slice_starts_with(path, SLICE_LITERAL("/"))) {
+        buffer_clear(out);
+    }
+    while (path.size > 0 && !out->failed) {
+        const struct slice name = slice_take_field(&path, '/');
+        const size_t parent_size = out->size;
+        char target[PATH_MAX];
+
+        if (slice_equal(name, SLICE_LITERAL(".."))) {
+            while (out->size > 0 && out->data[--out->size] != '/') {
+            }
+        } else if (name.size > 0 && !slice_equal(name, SLICE_LITERAL("."))) {
+            buffer_printf(out, "/%.*s%c", (int)name.size, name.data, 0);
+            const ssize_t size = out->failed ? -1 : readlink(out->data, target, sizeof(target));
+
+            out->size -= !out->failed;
+            if (size > 0 && (*links)-- > 0) {
+                out->size = parent_size;
+                preflight_follow(slice_from(target, (size_t)size), out, links);
+            }
+        }
+    }
+}
+
+/* Appends the real path of a directory, with a final slash. */
+static void preflight_resolve(const char *path, struct buffer *out)
+{
+    char current[PATH_MAX];
+    int links = PREFLIGHT_LINKS_MAX;
+
+    if (getcwd(current, sizeof(current)) != NULL) {
+        preflight_follow(slice_from_text(current), out, &links);
+    }
+    preflight_follow(slice_from_text(path), out, &links);
+    buffer_append_char(out, '/');
+}
+
+/* An agent starts with such a directory, because its site needs the server more than the backups.
+ */
+static void preflight_backup(const struct config *config, struct buffer *problems)
+{
+    const char *directory = config->reloadable.backup.directory;
+    struct buffer backups = {0}, data = {0};
+
+    if (config->data_dir == NULL || directory[0] == '\0') {
+        return;
+    }
+    preflight_resolve(directory, &backups);
+    preflight_resolve(config->data_dir, &data);
+    if (backups.failed || data.failed) {
+        problems->failed = true;
+    } else if (slice_starts_with(buffer_slice(&backups), buffer_slice(&data))) {
+        buffer_printf(problems,
+                      "backup.directory: %s is inside data_dir, which several recovery procedures "
+                      "empty; move the backups to a directory outside %s\n",
+                      directory, config->data_dir);
+    }
+    buffer_deinit(&backups);
+    buffer_deinit(&data);
+}
+
 /* Returns whether posix_spawnp() would find DISCOVERY_PROGRAM. */
 static bool preflight_finds_discovery_program(void)
 {
@@ -128,6 +196,7 @@ void preflight_check(const struct config *config, struct buffer *problems)
     if (config->data_dir != NULL) {
         preflight_directory("data_dir", slice_from_text(config->data_dir), true, problems);
     }
+    preflight_backup(config, problems);
     if (config->log_file != NULL) {
         preflight_parent("log_file", config->log_file, problems);
     }

@@ -2,8 +2,8 @@
 #define SERVER_DAEMON_PREFLIGHT_H
 
 /* Finds the problems with a configuration's files and directories that would stop an agent from
- * starting or from finding its servers. It changes nothing, so it can run beside a running agent.
- */
+ * starting or from finding its servers, or would cost its backups. It changes nothing, so it can
+ * run beside a running agent. */
 
 #include "kv/util/buffer.h"
 #include "server/config/config.h"

@@ -343,6 +343,7 @@ FINDING_DETAILS = {
     "ADDRESS and OTHER_ADDRESS": "host-cloned",
     "ALIAS leads to NAME": "alias-unresolved",
     "CHECK": "check-critical",
+    "CHECK waits for the service ID": "check-without-service",
     "COUNT": "hidden keyring-rotation size-exceeded size-outdated",
     "DATACENTER": "datacenter-unreachable",
     "ERROR": "host-cannot-connect host-file",
@@ -363,7 +364,8 @@ FINDING_DETAILS = {
     "SECONDS": "patroni-timing",
     "SERVER": "clock-differs disk-space host-silent server-behind server-down server-link",
     "SERVICE": "citus-no-coordinator-name readers-unfiltered",
-    "SETTING": "gossip-unverified patroni-slow-standby-detection setting-differs",
+    "SETTING": "gossip-unverified patroni-config-rejected patroni-slow-standby-detection "
+    "setting-differs",
     " SETTINGS": "restart-pending",
     "VERSION": "agent-versions",
     "VERSIONS": "server-versions",

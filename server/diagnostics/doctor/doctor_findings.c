@@ -49,8 +49,9 @@ static const struct kind {
                            "The servers have not bootstrapped yet.", "{Detail}"},
     [DOCTOR_NO_LEADER] = {"no-leader", WARNING, QUICK | PUBLIC | BRIEF,
                           "The server that responded knows no leader.",
-                          "Unless only that server is cut off, all writes fail, and Patroni may "
-                          "demote its primaries. Make sure that more than half of the servers are "
+                          "Unless only that server is cut off, all writes fail, and Patroni "
+                          "demotes each primary without failsafe_mode. Make sure that more than "
+                          "half of the servers are "
                           "running and can reach each other. If they are permanently lost, follow "
                           "docs/runbooks/majority-lost.md."},
     [DOCTOR_PATRONI_STATUS] = {"patroni-", CRITICAL, SWITCHOVER, NULL, NULL},
@@ -186,10 +187,10 @@ static const struct kind {
                                     "The agent on {Nodes} cannot open a connection to a server.",
                                     "Check the firewall for the server port, the path's MTU, and "
                                     "the certificates of both hosts. The error was: {Detail}"},
-    [DOCTOR_NO_SERVER] =
-        {"no-server", CRITICAL, REPORTED | BRIEF | LEADERLESS,
-         "The agent on {Nodes} is not connected to any server.",
-         "A Patroni that uses it may demote its primary. The agent's log gives the reason."},
+    [DOCTOR_NO_SERVER] = {"no-server", CRITICAL, REPORTED | BRIEF | LEADERLESS,
+                          "The agent on {Nodes} is not connected to any server.",
+                          "A Patroni that uses it demotes a primary without failsafe_mode. The "
+                          "agent's log gives the reason."},
     [DOCTOR_PACKET_LOSS] = {"packet-loss", WARNING, REPORTED,
                             "Packets from {Detail} to {Nodes} are being lost.",
                             "Check the network between these hosts. The metric net.packet_loss "
@@ -234,6 +235,11 @@ static const struct kind {
         {"keyring-rotation", WARNING, REPORTED, "The gossip keyring on {Nodes} has {Detail} keys.",
          "Each of them admits a host to the site. Finish the rotation as in "
          "docs/how-to/security.md#the-gossip-key."},
+    [DOCTOR_ENCRYPT_OUTDATED] =
+        {"encrypt-outdated", WARNING, REPORTED,
+         "The key in encrypt on {Nodes} is not in the gossip keyring.",
+         "An agent that loses its saved keys cannot join again. Put the current key into encrypt "
+         "and reload, or finish the rotation as in docs/how-to/security.md#the-gossip-key."},
     [DOCTOR_GOSSIP_UNVERIFIED] = {"gossip-unverified", WARNING, REPORTED,
                                   "Gossip on {Nodes} has a key, but does not require encryption.",
                                   "Finish turning on encryption: set {Detail} to true, and restart "
@@ -294,6 +300,17 @@ static const struct kind {
          "The agent on {Nodes} cannot reach Patroni's REST API for {Detail}.",
          "It may name a former primary while it or that member cannot reach the servers. Open the "
          "API's port to this host. With TLS, the host must trust the API's CA."},
+    [DOCTOR_PATRONI_REJECTED] =
+        {"patroni-config-rejected", WARNING, 0,
+         "Patroni cluster {Cluster} has a dynamic configuration that Patroni rejects, because of "
+         "its value for {Detail}.",
+         "The members keep their earlier timeouts and parameters, and ignore further edits of "
+         "them. Correct it with `patronictl edit-config`. A setting such as ttl takes no unit."},
+    [DOCTOR_PATRONI_FSYNC_OFF] =
+        {"patroni-fsync-off", WARNING, 0,
+         "The dynamic configuration of Patroni cluster {Cluster} turns fsync off.",
+         "A power failure or a crash of a host can corrupt its database. Remove the setting with "
+         "`patronictl edit-config`, and then run `sync` on each member."},
     [DOCTOR_PATRONI_SERF_HEALTH] =
         {"patroni-serf-health", WARNING, 0,
          "Patroni cluster {Cluster} has sessions that depend on serfHealth.",
@@ -347,8 +364,8 @@ static const struct kind {
          "were not checked. See docs/how-to/patroni-settings.md for the values and their price."},
     [DOCTOR_ALIAS_UNRESOLVED] =
         {"alias-unresolved", WARNING, QUICK | BRIEF, "The alias {Detail}, which has no address.",
-         "Bring that name back, register the alias with another one, or deregister it from the "
-         "node {Nodes}. See docs/how-to/maintenance.md#create-an-alias."},
+         "Bring that name back, move the alias with `proconsul alias set`, or deregister it from "
+         "the node {Nodes}. See docs/how-to/maintenance.md#create-an-alias."},
     [DOCTOR_CITUS_UNNAMED] =
         {"citus-no-coordinator-name", INFO, 0,
          "No service leads only to the Citus coordinator {Cluster}.",
@@ -377,6 +394,11 @@ static const struct kind {
                                "The check {Detail} is critical on {Nodes}.",
                                "DNS normally omits instances with a critical check. Run `proconsul "
                                "explain node NAME`, or see the output in the web UI."},
+    [DOCTOR_CHECK_WAITING] =
+        {"check-without-service", WARNING, REPORTED | SWITCHOVER,
+         "The check {Detail}, which is not registered on {Nodes}.",
+         "The check does not run, so it cannot take an instance out of DNS. Correct its "
+         "service_id and reload, or start the program that registers the service."},
     [DOCTOR_INCOMPLETE] = {"incomplete", WARNING, PUBLIC | BRIEF,
                            "The audit is incomplete: {Detail}.",
                            "Correct the other problems, and run it again."},

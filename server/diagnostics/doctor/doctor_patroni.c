@@ -34,6 +34,8 @@ struct cluster {
     const json_t *status; /* the result of patroni_evaluate */
     struct slice prefix;  /* empty if the leader key is not one of Patroni's */
     struct doctor_subject subject;
+    uint64_t version;     /* of the Patroni that holds the lock, or 0 */
+    const char *rejected; /* the result of patroni_config_rejected */
 };
 
 /* Returns the value of one of the cluster's keys, which is empty if it is missing or too large. */
@@ -85,7 +87,7 @@ static bool cluster_waits_for_standby(const struct cluster *cluster,
 static void cluster_check_standby_detection(const struct cluster *cluster,
                                             const struct patroni_config *config)
 {
-    const uint64_t version = patroni_holder_version(cluster->txn, cluster->prefix);
+    const uint64_t version = cluster->version;
     const double timeout_s =
         patroni_config_parameters(config, PATRONI_ROLE_PRIMARY, version).sender_timeout_ms / 1000;
     /* PostgreSQL's default is 60 s, and 0 turns the timeout off. */
@@ -124,16 +126,29 @@ static void cluster_check_defaults(const struct cluster *cluster,
     }
 }
 
+/* Any member may become the primary, so the parameters of each role count. */
+static void cluster_check_fsync(const struct cluster *cluster, const struct patroni_config *config)
+{
+    const uint64_t version = cluster->version;
+
+    if (patroni_config_parameters(config, PATRONI_ROLE_PRIMARY, version).fsync_off ||
+        patroni_config_parameters(config, PATRONI_ROLE_REPLICA, version).fsync_off ||
+        patroni_config_parameters(config, PATRONI_ROLE_STANDBY_LEADER, version).fsync_off) {
+        cluster_note(cluster, DOCTOR_PATRONI_FSYNC_OFF, "");
+    }
+}
+
 /* Checks the cluster's dynamic configuration. The key may be missing. */
 static void cluster_check_settings(const struct cluster *cluster,
                                    const struct patroni_config *config)
 {
     struct doctor_findings *findings = &cluster->round->findings;
-    /* This rule is in Patroni's documentation of the three settings. The cluster's status reports
-     * an edit that Patroni has rejected. */
+    /* This rule is in Patroni's documentation of the three settings. */
     const int64_t needed_s = config->loop_wait_s + 2 * config->retry_s;
 
-    if (config->rejected == NULL && config->ttl_s < needed_s) {
+    if (cluster->rejected != NULL) {
+        doctor_add(findings, DOCTOR_PATRONI_REJECTED, cluster->subject, "%s", cluster->rejected);
+    } else if (config->rejected == NULL && config->ttl_s < needed_s) {
         doctor_add(findings, DOCTOR_PATRONI_TIMING, cluster->subject, "%" PRId64, needed_s);
     }
     /* A long pause is one of the cluster's problems. */
@@ -141,6 +156,7 @@ static void cluster_check_settings(const struct cluster *cluster,
         !cluster_has(cluster, "paused")) {
         doctor_add(findings, DOCTOR_PATRONI_PAUSED, cluster->subject, "%s", "");
     }
+    cluster_check_fsync(cluster, config);
     cluster_check_defaults(cluster, config);
     cluster_check_standby_detection(cluster, config);
 }
@@ -320,10 +336,12 @@ static bool cluster_check_status(const struct cluster *cluster)
     for (size_t i = 0; i < json_array_size(problems); i++) {
         subject.problem = json_array_get(problems, i);
         const char *status = json_get_text(subject.problem, "Status");
+        const char *reason = json_get_text(subject.problem, "Reason");
         const bool severe = patroni_can_be_critical(status);
 
-        if (strcmp(json_get_text(subject.problem, "Reason"), "registration-lost") == 0) {
-            continue; /* cluster_check_registration reports it for each member. */
+        if (strcmp(reason, "registration-lost") == 0 ||
+            (strcmp(reason, "unclear-setting") == 0 && cluster->rejected != NULL)) {
+            continue; /* These have findings of their own. */
         }
         if (strcmp(status, "shared-name") == 0) {
             /* The usual advice names the other cluster, whose keys the caller may not see. */
@@ -337,7 +355,7 @@ static bool cluster_check_status(const struct cluster *cluster)
          * that a change from one to the next is not mistaken for a recovery. Waiting commits need
          * their own remedy, and so does each reason for the status "degraded". */
         if (strcmp(status, "degraded") == 0) {
-            status = json_get_text(subject.problem, "Reason");
+            status = reason;
         } else if (severe && !(critical && json_object_get(subject.problem, "Reason") != NULL)) {
             status = "";
         }
@@ -377,7 +395,12 @@ static void cluster_check(struct doctor_round *round, struct store_txn *txn, con
                               .txn = txn,
                               .status = status,
                               .subject = {.leader_key = leader_key.data, .needs = json_array()}};
+    const bool has_keys = patroni_leader_key(leader_key, &cluster.prefix);
+    const struct patroni_config config =
+        patroni_config_parse(has_keys ? cluster_json(&cluster, PATRONI_CONFIG) : SLICE_EMPTY);
 
+    cluster.version = has_keys ? patroni_holder_version(txn, cluster.prefix) : 0;
+    cluster.rejected = patroni_config_rejected(&config, cluster.version);
     round->cluster_count++;
     doctor_need(cluster.subject.needs, RESOURCE_KEY, leader_key);
     const bool critical = cluster_check_status(&cluster);
@@ -391,15 +414,12 @@ static void cluster_check(struct doctor_round *round, struct store_txn *txn, con
             cluster_add_name(&cluster, instance);
         }
     }
-    if (patroni_leader_key(leader_key, &cluster.prefix)) {
+    if (has_keys) {
         cluster_need_key(&cluster, PATRONI_CONFIG, SLICE_EMPTY);
         cluster_need_key(&cluster, PATRONI_SYNC, SLICE_EMPTY);
         cluster_need_key(&cluster, PATRONI_FAILOVER, SLICE_EMPTY);
         cluster_need_key(&cluster, PATRONI_STATUS, SLICE_EMPTY);
         cluster_need_key(&cluster, PATRONI_FENCE, SLICE_EMPTY);
-        const struct patroni_config config =
-            patroni_config_parse(cluster_json(&cluster, PATRONI_CONFIG));
-
         cluster_check_settings(&cluster, &config);
         cluster_check_fence(&cluster);
         cluster_check_early_failover(&cluster);

@@ -2,6 +2,7 @@
 
 #include "server/state/patroni/patroni_config.h"
 
+#include "kv/util/ascii.h"
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
 #include "server/base/duration.h"
@@ -201,6 +202,73 @@ bool patroni_config_modes_are_unclear(const struct patroni_config *config, uint6
             config_rejected(config, version) != NULL);
 }
 
+/* Returns true if Python's int() is sure to fail. It takes any number or boolean. A string may have
+ * blanks, a sign, underscores and digits of other scripts, which are escaped. */
+static bool is_no_integer(struct slice value)
+{
+    if (!slice_starts_with(value, SLICE_LITERAL("\""))) {
+        return value.size > 0 && strchr("n[{", value.data[0]) != NULL;
+    }
+    bool has_digit = false, has_other = false;
+
+    for (size_t i = 1; i + 1 < value.size; i++) {
+        const char c = value.data[i];
+
+        if (c == '\\' || (unsigned char)c > 127) {
+            return false;
+        }
+        has_digit |= ascii_is_digit(c);
+        has_other |= !ascii_is_digit(c) && strchr(" +-_", c) == NULL;
+    }
+    return has_other || !has_digit;
+}
+
+/* Patroni 3.0.2 converts these settings with int() too. */
+static const char *rejected_by_3_0(const struct slice *values, struct slice parameters)
+{
+    static const char *const counts[] = {"max_connections",           "max_wal_senders",
+                                         "max_prepared_transactions", "max_locks_per_transaction",
+                                         "max_replication_slots",     "max_worker_processes"};
+
+    for (enum setting setting = 0; setting < TTL; setting++) {
+        const bool replaced = (setting == MASTER_START_TIMEOUT && values[START_TIMEOUT].size > 0) ||
+                              (setting == MASTER_STOP_TIMEOUT && values[STOP_TIMEOUT].size > 0);
+
+        if (!replaced && is_no_integer(values[setting])) {
+            return names[setting];
+        }
+    }
+    for (size_t i = 0; i < ARRAY_COUNT(counts); i++) {
+        if (is_no_integer(patroni_json_get_last(parameters, counts[i]))) {
+            return counts[i];
+        }
+    }
+    return NULL;
+}
+
+const char *patroni_config_rejected(const struct patroni_config *config, uint64_t version)
+{
+    const struct slice parameters = patroni_json_get_last(config->postgresql, "parameters");
+    struct slice values[SETTINGS];
+
+    if (!patroni_json_read(config->text, names, values, SETTINGS)) {
+        return NULL;
+    }
+    for (enum setting setting = TTL; setting <= RETRY_TIMEOUT; setting++) {
+        if (is_no_integer(values[setting])) {
+            return names[setting];
+        }
+    }
+    if (!is_section(values[STANDBY_CLUSTER])) {
+        return names[STANDBY_CLUSTER];
+    }
+    if (!is_section(config->postgresql) || !is_section(parameters)) {
+        return names[POSTGRESQL];
+    }
+    return patroni_predates(version, PATRONI_VERSION(3, 0, 3)) ? rejected_by_3_0(values, parameters)
+                                                               : NULL;
+}
+
 /* --- timeouts --- */
 
 static int64_t at_least(int64_t value, int64_t least)
@@ -301,6 +369,8 @@ struct patroni_parameters patroni_config_parameters(const struct patroni_config 
         .local_commit = patroni_json_is(commit, PATRONI_JSON_NO " local"),
         .remote_apply = patroni_json_is(commit, "remote_apply"),
         .read_only = read_only == TRISTATE_YES,
+        .fsync_off =
+            patroni_json_is(parameter(sections, "fsync"), PATRONI_JSON_NO " of n f fa fal fals"),
         .endless_delay = patroni_json_is(parameter(sections, "max_standby_streaming_delay"), "-1"),
         .apply_delay = patroni_json_find(recovery, "recovery_min_apply_delay").size > 0,
         .sender_timeout_ms = patroni_json_milliseconds(parameter(sections, "wal_sender_timeout")),

@@ -16,7 +16,7 @@
 struct patroni_config {
     struct slice text; /* If it is empty, the key is missing and the fields have the defaults. */
     bool malformed;    /* The text is not a JSON object, so everything is unclear. */
-    /* The name of a setting for which every release rejects the edit, or NULL. */
+    /* The name of a setting for which every release may reject the edit, or NULL. */
     const char *rejected;
     const char *rejected_by_3; /* the same for a setting that only Patroni 3 may reject */
     const char *unclear_mode;  /* the name of a mode below whose value is unclear, or NULL */
@@ -45,6 +45,10 @@ bool patroni_config_is_synchronous(const struct patroni_config *config);
 /* In the following functions, `version` is the PATRONI_VERSION of the member concerned. 0 stands
  * for the latest release. */
 
+/* Returns the static name of a setting for which the member is sure to reject the configuration, or
+ * NULL. A value that is merely unclear does not count, and neither does a malformed text, which
+ * Patroni ignores. */
+const char *patroni_config_rejected(const struct patroni_config *config, uint64_t version);
 /* Returns the name of a setting that is unclear, or NULL if there is none. */
 const char *patroni_config_unclear(const struct patroni_config *config, uint64_t version);
 /* Returns true if that concerns more than the timeouts and the parameters. */
@@ -66,6 +70,7 @@ struct patroni_parameters {
     bool local_commit;  /* With this synchronous_commit, commits wait for no standby. */
     bool remote_apply;  /* They wait for a standby's replay. */
     bool read_only;     /* default_transaction_read_only */
+    bool fsync_off;     /* A crash of the host can corrupt the data. */
     bool endless_delay; /* max_standby_streaming_delay is -1. */
     bool apply_delay;   /* recovery_min_apply_delay is set. */
     double sender_timeout_ms;           /* wal_sender_timeout, or 0 if it is off or unknown */

@@ -4,9 +4,12 @@ import contextlib
 import http.server
 import json
 import os
+import pathlib
 import pty
 import queue
+import random
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -280,6 +283,59 @@ def test_validate_accepts_directories_that_a_start_creates(directory):
         % directory
     )
     assert run("validate", directory).returncode == 0
+
+
+def test_validate_refuses_backups_inside_data_dir_however_the_paths_are_written(directory):
+    """Links can dangle, because neither directory has to exist before the first start."""
+    (directory / "real" / "deep").mkdir(parents=True)
+    links = {"up": "real/deep", "in": "real/data/backups", "abs": directory / "real" / "data"}
+    for name, target in links.items():
+        (directory / name).symlink_to(target)
+    starts = ["real/data", "real/data-backups", "up/../data", "up/data", "in", "abs", "real"]
+    dice, outcomes = random.Random(1), set()
+    for _ in range(60):
+        data = "%s/%s" % (directory, dice.choice(["real/data", "abs/", "up/../data/."]))
+        parts = [dice.choice(starts), *dice.choices(["..", ".", "", "b", "data"], k=2)]
+        backups = os.path.join(directory, "/".join(parts))
+        config = {"server": True, "data_dir": data, "backup": {"directory": backups}}
+        (directory / "a.json").write_text(json.dumps(config))
+        inside = (os.path.realpath(backups) + "/").startswith(os.path.realpath(data) + "/")
+        done = run("validate", directory)
+        assert (done.returncode, "inside data_dir" in done.stdout) == (inside, inside), config
+        outcomes.add(inside)
+    assert outcomes == {False, True}
+
+
+def test_a_server_with_backups_inside_data_dir_still_starts_and_reloads():
+    with Site(1) as site:
+        server = site.servers[0]
+        server.extra["backup"] = {"directory": os.path.join(server.data_dir, "backups")}
+        assert server.reload()[0] == 200
+        server.stop()
+        server.start()
+        site.wait_leader()
+
+
+def test_only_a_postgresql_in_the_data_directory_counts_as_running(tmp_path):
+    def stopped(name):
+        done = run("operator", "patroni", "stopped", tmp_path / name)
+        return done.returncode, done.stdout
+
+    for name in ("shop", "billing"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "link").symlink_to("billing")
+    program = shutil.copy("/bin/sleep", tmp_path / "postgres")
+    with subprocess.Popen([program, "600"], cwd=tmp_path / "billing") as backend:
+        try:
+            comm = pathlib.Path("/proc/%d/comm" % backend.pid)
+            wait_for("its start", lambda: comm.read_text() == "postgres\n")
+            for name in ("billing", "link"):
+                status, output = stopped(name)
+                assert status == 2 and "processes %d." % backend.pid in output
+            assert stopped("shop")[0] == 0
+        finally:
+            backend.kill()
+    assert [stopped(name)[0] for name in ("billing", "missing", "postgres")] == [0, 1, 1]
 
 
 def test_a_start_that_fails_says_why_in_the_log_file(directory):

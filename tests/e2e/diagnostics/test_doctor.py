@@ -230,8 +230,11 @@ def test_the_status_and_the_settings_of_patroni_clusters(site):
     )
     third.expire()
     third.dismiss_loss()
-    old.write("kv/service/pg/config")
+    old.write("kv/service/pg/config", ttl="20s")
     new.report("replica")
+    found = finds(server, "patroni-config-rejected")
+    assert "its value for ttl" in found["patroni-config-rejected"]["Summary"]
+    old.write("kv/service/pg/config")
     old.register("primary", "connection refused")
     assert (
         finds(server, "patroni-not-in-dns check-critical")["patroni-not-in-dns"]["LeaderKey"]
@@ -259,6 +262,55 @@ def test_the_status_and_the_settings_of_patroni_clusters(site):
     )
     remove(old, new, third)
     finds(server, "")
+
+
+@pytest.mark.parametrize(
+    "section, value, version, reported",
+    [
+        ("parameters", {"fsync": "off"}, "4.0.7", True),
+        ("parameters", {"FSync": False}, "4.0.7", True),
+        ("parameters", {"fsync": "f"}, "4.0.7", True),
+        ("parameters", {"fsync": "on"}, "4.0.7", False),
+        ("parameters_replica", {"fsync": 0}, "5.0.0", True),
+        ("parameters_replica", {"fsync": 0}, "4.0.7", False),
+    ],
+)
+def test_fsync_off_is_reported_if_a_member_would_use_it(site, section, value, version, reported):
+    server = site.servers[0]
+    members = pair(server, "unsafe")
+    members[0].report("primary", version=version)
+    members[0].write("kv/service/unsafe/config", postgresql={section: value})
+    if reported:
+        finds(server, "patroni-fsync-off")
+    else:
+        finds(server, "")
+    remove(*members)
+
+
+def test_a_check_that_waits_for_its_service_is_reported(site):
+    server, agent = site.servers[0], site.agents[0]
+    check = {"name": "pool", "service_id": "shop/pg-1", "ttl": "1h", "status": "passing"}
+    check["token"] = MASTER
+    with reloaded(agent, checks=[check | {"name": "load", "service_id": ""}, check]):
+        assert finds(server, "check-without-service")["check-without-service"]["Summary"] == (
+            "The check pool waits for the service shop/pg-1, which is not registered on agent-100."
+        )
+        agent.call("PUT", "/v1/agent/service/register", {"Name": "shop", "ID": "shop/pg-1"})
+        finds(server, "")
+    agent.call("PUT", "/v1/agent/service/deregister/shop/pg-1")
+    finds(server, "")
+
+
+def test_an_outdated_gossip_key_is_reported_until_a_reload():
+    with Site(1, {"encrypt": KEY}) as cluster:
+        server = cluster.servers[0]
+        for option, key in ("-install", SECOND_KEY), ("-use", SECOND_KEY):
+            server.cli("keyring", option, key, check=True)
+        assert "encrypt-outdated" not in findings(server)
+        server.cli("keyring", "-remove", KEY, check=True)
+        assert KEY not in json.dumps(finds(server, "encrypt-outdated"))
+        with reloaded(server, encrypt=SECOND_KEY):
+            finds(server, "")
 
 
 def test_a_switchover_is_no_alarm_but_a_lasting_failure_is(site):

@@ -1,18 +1,15 @@
 """Tests that a failed step of maintenance causes no further harm. The tests replace the programs
 that the step calls, because a real site cannot be made to fail at these exact moments."""
 import os
-import runpy
-import sys
-import types
 from unittest import mock
 
 import pytest
 
-from harness import ROOT, run_program
+from harness import run_program
 from harness.topics.guides import guide
+from harness.topics.role import ROLE, role_imports
 
 pytestmark = pytest.mark.default
-ROLE = os.path.join(ROOT, "server/package/ansible/roles/proconsul")
 
 
 def test_a_failed_pg_upgrade_does_not_start_the_empty_cluster(tmp_path):
@@ -28,19 +25,10 @@ def test_a_failed_pg_upgrade_does_not_start_the_empty_cluster(tmp_path):
 
 
 @pytest.fixture(name="agent")
-def load_module(monkeypatch):
+def load_module():
     """Returns the globals of the role's module proconsul_agent, cut off from this machine."""
-    utils = types.ModuleType("ansible.module_utils")
-    utils.__path__ = [ROLE + "/module_utils"]
-    # Only the deep tests have Ansible.
-    modules = {
-        "ansible": mock.Mock(),
-        "ansible.module_utils": utils,
-        "ansible.module_utils.basic": mock.Mock(),
-    }
-    monkeypatch.setattr(sys, "dont_write_bytecode", True)
-    with mock.patch.dict(sys.modules, modules):
-        names = runpy.run_path(ROLE + "/library/proconsul_agent.py")["launch"].__globals__
+    with role_imports() as load:
+        names = vars(load(ROLE + "/library/proconsul_agent.py"))
     for name in ("", "_change", "_program", "_socket"):
         names["proconsul" + name] = mock.MagicMock()
     names["proconsul"].last_messages.return_value = ""

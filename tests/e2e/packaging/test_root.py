@@ -2,7 +2,6 @@
 
 The user `nobody` stands for all three. The tests call the functions of the Ansible role directly,
 because a playbook takes minutes."""
-import importlib
 import os
 import pathlib
 import pwd
@@ -17,10 +16,10 @@ import pytest
 
 from harness import ROOT, Process, run_program, wait_for
 from harness.sandbox import DISK_DIR
+from harness.topics.role import ROLE, role_imports
 
 pytestmark = pytest.mark.default
 
-ROLE = ROOT + "/server/package/ansible/roles/proconsul"
 USER = pwd.getpwnam("nobody")
 SECRET = "only root may read this\n"
 
@@ -42,22 +41,13 @@ def create_directories():
 
 
 @pytest.fixture(name="role")
-def import_role(monkeypatch, root):
+def import_role(root):
     """Imports the role's helpers under their names on a host, with `theirs` as /etc/proconsul.d."""
-    utils = types.ModuleType("ansible.module_utils")
-    utils.__path__ = [ROLE + "/module_utils"]
-    # Only the deep tests have Ansible.
-    modules = {
-        "ansible": mock.Mock(),
-        utils.__name__: utils,
-        utils.__name__ + ".basic": mock.Mock(),
-    }
-    monkeypatch.setattr(sys, "dont_write_bytecode", True)
-    with mock.patch.dict(sys.modules, modules):
-        role = types.SimpleNamespace(base=importlib.import_module(utils.__name__ + ".proconsul"))
+    with role_imports() as load:
+        role = types.SimpleNamespace(base=load("proconsul"))
         role.base.CONFIG_DIR = root / "theirs"
         for name in ("change", "pgbouncer", "program", "system"):
-            setattr(role, name, importlib.import_module(utils.__name__ + ".proconsul_" + name))
+            setattr(role, name, load("proconsul_" + name))
         role.change.UNAPPLIED = root / "theirs/unapplied"
         yield role
 

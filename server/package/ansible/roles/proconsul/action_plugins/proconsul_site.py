@@ -1,11 +1,13 @@
 """Runs `proconsul site` on the operator's machine, for the site directory `directory`.
 
 The action generates the files, unless the directory lacks a revision in `reports`, which are
-results of proconsul_facts. It then runs `command`, or else tests the tokens of `hosts`. All
+results of proconsul_facts. It records the `versions` of PostgreSQL for the clusters that name none.
+It then runs `command`, or else tests the tokens of `hosts`. All
 requests go to the agent of the host that the task is delegated to, if that host is `serving`.
 
 The result has the `directory` with the generated files, its `revision`, and `checksums`, which maps
 the path `package` to its SHA-256."""
+import difflib
 import hashlib
 import http.server
 import json
@@ -29,6 +31,7 @@ ARGUMENTS = {
     "serving": {"required": True, "type": "bool"},
     "hosts": {"required": True, "type": "list", "elements": "str"},
     "package": {"required": True},
+    "versions": {"required": True, "type": "list", "elements": "str"},
     "restore": {"required": True},
     "command": {"required": True},
 }
@@ -128,10 +131,22 @@ def show_steps(report):
             Display().warning(paragraph.strip(), formatted=True)
 
 
+def check_programs(arguments):
+    bare = [one["name"] for one in arguments["reports"] if not one["has_program"]]
+    bare = [name for name in bare if name in arguments["hosts"]]
+    if bare and not arguments["package"] and not arguments["command"]:
+        raise AnsibleActionFail(
+            "Proconsul is not installed on %s. Give its package with `site apply -package`, or in "
+            "proconsul_package." % ", ".join(bare)
+        )
+
+
 def generate_options(arguments):
     options = []
     for revision in sorted({report["revision"] for report in arguments["reports"]} - {""}):
         options += ["-installed", revision]
+    for version in sorted(set(arguments["versions"])):
+        options += ["-pg-version", version]
     if arguments["restore"]:
         options += ["-restore", arguments["restore"]]
     return options
@@ -156,11 +171,15 @@ class ActionModule(ActionBase):
         directory = pathlib.Path(arguments["directory"])
         if not (directory / "secrets.json").exists():
             raise AnsibleActionFail("%s has no secrets.json. Check proconsul_site_dir." % directory)
+        check_programs(arguments)
         if self._task.check_mode:
             directory = scratch_copy(directory)
         secrets, inventory = read(directory / "secrets.json"), read(directory / "inventory.ini")
+        description = read(directory / "description.hcl").splitlines()
         report = run_site(directory, ["generate", *generate_options(arguments)], forward)
         show_steps(report)
+        lines = difflib.ndiff(description, read(directory / "description.hcl").splitlines())
+        added = [line[1:].strip() for line in lines if line.startswith("+")]
 
         if arguments["command"]:
             words = shlex.split(arguments["command"])
@@ -178,7 +197,8 @@ class ActionModule(ActionBase):
                 raise AnsibleActionFail(result["msg"])
 
         return {
-            "changed": read(directory / "secrets.json") != secrets,
+            "changed": read(directory / "secrets.json") != secrets or bool(added),
+            "diff": {"prepared": "".join("description.hcl: %s\n" % line for line in added)},
             "directory": str(directory),
             "foreign_scopes": sorted(
                 {scope for one in arguments["reports"] for scope in one["foreign_scopes"]}

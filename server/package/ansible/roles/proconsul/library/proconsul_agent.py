@@ -11,7 +11,7 @@ import re
 import time
 
 from ansible.module_utils import proconsul, proconsul_change, proconsul_program, proconsul_site
-from ansible.module_utils import proconsul_socket
+from ansible.module_utils import proconsul_detached, proconsul_socket
 from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.proconsul import SERVICE, SOCKET, Failure, NotReady
 from ansible.module_utils.proconsul_change import check_ready
@@ -209,7 +209,7 @@ class Attempt:
 
 def start(module):
     if not proconsul.is_running(module):
-        proconsul_change.run_detached(Attempt(module, check_nothing).run)
+        proconsul_detached.run_detached(Attempt(module, check_nothing).run)
     elif proconsul_change.plan(module.params["files"]) or proconsul_program.is_held_back():
         raise Failure("The agent has started by itself during this run. Run the playbook again.")
 
@@ -220,7 +220,7 @@ def restart(module):
     except NotReady as error:
         raise Failure("The agent was not restarted: %s. Run `proconsul doctor`." % error)
     proconsul_site.check_host_token(module)
-    proconsul_change.run_detached(Attempt(module, check_ready, Connections(module)).run)
+    proconsul_detached.run_detached(Attempt(module, check_ready, Connections(module)).run)
 
 
 def try_reload(module, connections):
@@ -249,7 +249,7 @@ def try_reload(module, connections):
 
 def reload(module):
     connections = Connections(module)
-    return proconsul_change.run_detached(lambda: try_reload(module, connections))
+    return proconsul_detached.run_detached(lambda: try_reload(module, connections))
 
 
 def main():
@@ -269,7 +269,7 @@ def main():
     if module.check_mode:
         module.exit_json(changed=changed)
     try:
-        proconsul_change.lock()
+        proconsul_detached.lock()
         if state == "started":
             start(module)
         elif state == "reloaded":

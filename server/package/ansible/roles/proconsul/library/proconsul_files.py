@@ -7,6 +7,7 @@ report depends only on the host's state, so a run completes the work of an inter
 import re
 
 from ansible.module_utils import proconsul, proconsul_change, proconsul_program, proconsul_site
+from ansible.module_utils import proconsul_detached
 from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.proconsul import CONFIG_DIR, ROTATION_FILE, SERVICE, SOCKET, Failure
 from ansible.module_utils.proconsul_change import UNAPPLIED
@@ -96,7 +97,7 @@ def converge(module):
     if changed and not module.check_mode:
         if pid:
             proconsul_site.check_host_token(module)
-        proconsul_change.run_detached(lambda: install(module, pid, outdated))
+        proconsul_detached.run_detached(lambda: install(module, pid, outdated))
         withheld = bool(proconsul_change.plan(files))
 
     pending = withheld or UNAPPLIED.exists()
@@ -135,7 +136,7 @@ def main():
     )
     try:
         if not module.check_mode:
-            proconsul_change.lock()
+            proconsul_detached.lock()
         module.exit_json(**converge(module))
     except (Failure, OSError) as error:
         module.fail_json(msg=str(error))

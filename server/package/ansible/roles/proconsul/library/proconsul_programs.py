@@ -7,7 +7,6 @@ import ipaddress
 import re
 import signal
 import socket
-import time
 import urllib.parse
 
 from ansible.module_utils import (
@@ -83,25 +82,15 @@ def check_name(module, name):
     return "%s resolves to %s." % (name, ", ".join(found))
 
 
-def wait(module, check, *arguments):
-    """Returns the result of `check`. It is repeated, because an election or a failover can be in
-    progress. Raises Failure at the timeout."""
-    deadline = time.monotonic() + module.params["timeout"]
-    while True:
-        try:
-            return check(module, *arguments)
-        except NotReady as error:
-            if time.monotonic() > deadline:
-                raise Failure("%s. The check has undone nothing." % error)
-        time.sleep(0.5)
-
-
 def main():
     module = AnsibleModule(
         {
             "files": {"required": True, "type": "dict", "no_log": True},
             "patroni_dir": {"required": True},
             "patroni_unit": {"required": True},
+            "patroni_instances": {"required": True, "type": "list", "elements": "str"},
+            "links_patroni": {"required": True, "type": "bool"},
+            "replaces_pgbouncer": {"required": True, "type": "bool"},
             "foreign_scopes": {"required": True, "type": "list", "elements": "str"},
             "ordinary_names": {"required": True, "type": "list", "elements": "str"},
             "token": {"required": True, "no_log": True},
@@ -120,6 +109,8 @@ def main():
     try:
         if module.params["patroni_dir"]:
             proconsul_patroni.set_up(system, patroni, files)
+        if "pgbouncer.ini" in files and not module.params["replaces_pgbouncer"]:
+            proconsul_pgbouncer.check_not_foreign(system)
         # PgBouncer reads /etc/resolv.conf when it starts.
         if "dnsmasq.conf" in files:
             proconsul_resolver.set_up(system, files["dnsmasq.conf"])
@@ -127,16 +118,14 @@ def main():
             proconsul_pgbouncer.set_up(system, files)
         if not module.check_mode:
             for scope, settings in sorted(patroni.items()):
-                checked.append(wait(module, check_token, scope, settings))
+                checked.append(proconsul.wait(module, check_token, scope, settings))
             for name in files.get("primary-names", "").split():
-                checked.append(wait(module, check_name, name))
+                checked.append(proconsul.wait(module, check_name, name))
+    except NotReady as error:
+        module.fail_json(msg="%s. The check has undone nothing." % error, **system.result())
     except (Failure, OSError) as error:
         module.fail_json(msg=str(error), changed=bool(system.changes))
-    module.exit_json(
-        changed=bool(system.changes),
-        diff={"prepared": "".join(change + "\n" for change in system.changes)},
-        checked=checked,
-    )
+    module.exit_json(**system.result(), checked=checked, pooling="pgbouncer.ini" in files)
 
 
 if __name__ == "__main__":

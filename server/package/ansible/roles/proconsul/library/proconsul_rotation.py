@@ -1,6 +1,6 @@
 #!/usr/bin/python
 """Sets encrypt_rotation to `stage`, and reloads a running agent. "none" removes the setting."""
-from ansible.module_utils import proconsul, proconsul_change
+from ansible.module_utils import proconsul, proconsul_change, proconsul_detached
 from ansible.module_utils.basic import AnsibleModule
 
 
@@ -18,7 +18,7 @@ def main():
     )
     try:
         if not module.check_mode:
-            proconsul_change.lock()
+            proconsul_detached.lock()
             set_stage(module, module.params["stage"])
     except (proconsul.Failure, OSError) as error:
         module.fail_json(msg=str(error))

@@ -4,6 +4,7 @@ import http.client
 import json
 import pathlib
 import shutil
+import time
 
 from ansible.module_utils import proconsul_path
 
@@ -42,6 +43,19 @@ def get(module, path, token=None, timeout_s=15):
         return json.loads(body)
     except (OSError, ValueError, http.client.HTTPException) as error:
         raise NotReady("GET %s failed: %s" % (path, error)) from error
+
+
+def wait(module, check, *arguments):
+    """Returns check(module, *arguments). It is repeated, because an election or a failover can be
+    in progress. Its last NotReady is raised at the module's timeout."""
+    deadline = time.monotonic() + module.params["timeout"]
+    while True:
+        try:
+            return check(module, *arguments)
+        except NotReady:
+            if time.monotonic() > deadline:
+                raise
+        time.sleep(0.5)
 
 
 def systemctl(module, *arguments, timeout_s=300):

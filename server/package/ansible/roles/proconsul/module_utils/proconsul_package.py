@@ -22,6 +22,13 @@ class Package:
         status, output, _ = self.module.run_command(list(command), expand_user_and_vars=False)
         return output.strip() if status == 0 else ""
 
+    def is_unedited(self, name, path):
+        """Returns whether a file is as the package `name` has installed it."""
+        if not self.installed_version(name):
+            return False
+        differences = self.module.run_command([self.tool, "--verify", name])[1]
+        return not re.search(r"(?m)^..5.* %s$" % re.escape(path), differences)
+
     def installed_checksum(self):
         """Returns the SHA-256 of the copy if that version is installed, or else ""."""
         if not os.path.exists(self.copy):
@@ -34,6 +41,7 @@ class Package:
 
 class Deb(Package):
     suffix, description, copy = "deb", "a Debian package", "/var/cache/proconsul.deb"
+    tool = "dpkg"
 
     def copy_version(self):
         """Returns "" if the copy is not such a package."""
@@ -58,6 +66,7 @@ class Rpm(Package):
     """Has the methods of Deb."""
 
     suffix, description, copy = "rpm", "an RPM", "/var/cache/proconsul.rpm"
+    tool = "rpm"
     QUERY = ("rpm", "--query", "--queryformat=%{VERSION}-%{RELEASE}")
 
     def copy_version(self):

@@ -1,4 +1,4 @@
-"""Gives Patroni its settings and its fence. Patroni is reloaded, but never started or restarted."""
+"""Gives Patroni its settings and its fence. Patroni is reloaded, but never restarted."""
 import glob
 import json
 import os
@@ -19,16 +19,24 @@ def debian_path(unit):
     return "/etc/patroni/%s.yml" % (match.group(1) or "config")
 
 
-def point_unit(system, unit, directory, shared):
+def usual_unit(scope, directory, instances):
+    """Returns the unit that already has the cluster's configuration, or else the one for a new
+    member. The clusters `instances` leave the unit `patroni` to another."""
+    if os.path.realpath(debian_path("patroni")) == os.path.realpath(directory):
+        return "patroni"
+    instance = "patroni@" + scope
+    return instance if scope in instances or os.path.lexists(debian_path(instance)) else "patroni"
+
+
+def point_unit(system, unit, directory, may_link):
     """Makes the unit's missing configuration a link to the directory. Unlike an override of the
     unit, the link also serves `patronictl -c`. An existing link is never changed, because a running
-    Patroni would follow it at its next reload. `shared` says that several clusters name the unit.
-    """
+    Patroni would follow it at its next reload. Only with `may_link` is a link made."""
     path, directory = debian_path(unit), os.path.normpath(directory)
     if path is None:
         return
     linked = os.path.realpath(path) == os.path.realpath(directory)
-    if not os.path.lexists(path) and not shared:
+    if not os.path.lexists(path) and may_link:
         system.link(path, directory)
         linked = True
     # A unit of this name from another source can read another file.
@@ -44,8 +52,10 @@ class Member:
     """The unit and the files of one cluster on this host."""
 
     def __init__(self, params, scope):
-        self.unit = params["patroni_unit"].replace("SCOPE", scope)
         self.directory = os.path.normpath(params["patroni_dir"].replace("SCOPE", scope))
+        self.unit = params["patroni_unit"].replace("SCOPE", scope) or usual_unit(
+            scope, self.directory, params["patroni_instances"]
+        )
         self.part = os.path.join(self.directory, "patroni-%s.yml" % scope)
         # Patroni reads the files in alphabetical order, so any that is added later has precedence.
         self.whole = os.path.join(self.directory, "0-config-%s.yml" % scope)
@@ -94,7 +104,7 @@ def install_whole(system, member, text):
     if os.path.lexists(member.part) and system.record("removed: " + member.part):
         proconsul_path.remove(member.part)
     programs = re.search(r'(?m)^  bin_dir: "(/[^"\\]*)"$', text)
-    if programs and not os.path.isdir(programs[1]):
+    if programs and not os.path.isdir(programs[1]) and not system.module.check_mode:
         system.module.warn(
             "The unit %s needs PostgreSQL in %s. Install that version, or correct pg_version in "
             "the description." % (member.unit, programs[1])
@@ -118,6 +128,7 @@ def set_up(system, settings, files):
     member with its own password for the REST API would reject the primary's failsafe requests."""
     params = system.module.params
     shared = len(settings) > 1 and "SCOPE" not in params["patroni_unit"]
+    may_link = params["links_patroni"] and not shared
     for scope, text in sorted(settings.items()):
         member, complete = Member(params, scope), files.get("config-%s.yml" % scope)
         fence = files.get("fence-%s.conf" % scope)
@@ -137,7 +148,9 @@ def set_up(system, settings, files):
                     "existing cluster, delete configure_patroni from the description."
                     % (member.unit, scope)
                 )
-        point_unit(system, member.unit, member.directory, shared)
+        # A member that the role starts gets its link only then.
+        if params["links_patroni"] or system.is_active(member.unit):
+            point_unit(system, member.unit, member.directory, may_link)
         system.apply(member.unit, "reload")
     for scope in proconsul_fence.installed_scopes():
         if "fence-%s.conf" % scope not in files and proconsul_fence.is_ours(scope):

@@ -2,7 +2,7 @@
 import os
 import pathlib
 
-from ansible.module_utils import proconsul_package, proconsul_path
+from ansible.module_utils import proconsul_detached, proconsul_package, proconsul_path
 from ansible.module_utils.proconsul import Failure
 from ansible.module_utils.proconsul_path import read
 
@@ -29,6 +29,11 @@ class System:
         self.changes.append(change)
         return not self.module.check_mode
 
+    def result(self):
+        """Returns the fields of a module's result that show the changes."""
+        lines = "".join(change + "\n" for change in dict.fromkeys(self.changes))
+        return {"changed": bool(self.changes), "diff": {"prepared": lines}}
+
     def run(self, *command, **options):
         """Runs a command that must succeed, and returns its output."""
         status, output, errors = self.module.run_command(list(command), **options)
@@ -38,16 +43,32 @@ class System:
 
     # --- packages ---
 
-    def install(self, package):
-        """Installs a package. Returns whether it was missing."""
-        missing = not proconsul_package.of_host(self.module).installed_version(package)
-        if proconsul_package.is_rhel():
-            command = ["dnf", "install", "-y", package]
-        else:
-            command = ["apt-get", "install", "-y", *APT_OPTIONS, package]
-        if missing and self.record("installed: " + package):
-            self.run(*command, environ_update=INSTALL_ENVIRONMENT)
-        return missing
+    def apt_install(self, *arguments):
+        """An installation that is killed would leave the packages half configured."""
+
+        def attempt(*command):
+            return self.module.run_command(list(command), environ_update=INSTALL_ENVIRONMENT)[0]
+
+        def install():
+            command = ["apt-get", "install", "-y", *APT_OPTIONS, *arguments]
+            if attempt(*command) != 0:
+                # The lists of a new host are missing or outdated.
+                attempt("apt-get", "update")
+                self.run(*command, environ_update=INSTALL_ENVIRONMENT)
+
+        proconsul_detached.lock()
+        proconsul_detached.run_detached(install)
+
+    def install(self, *packages):
+        """Installs the packages that are missing, and upgrades none. Returns whether any was."""
+        host = proconsul_package.of_host(self.module)
+        missing = [package for package in packages if not host.installed_version(package)]
+        if missing and self.record("installed: " + " ".join(missing)):
+            if proconsul_package.is_rhel():
+                self.run("dnf", "install", "-y", *missing, environ_update=INSTALL_ENVIRONMENT)
+            else:
+                self.apt_install(*missing)
+        return bool(missing)
 
     # --- files ---
 

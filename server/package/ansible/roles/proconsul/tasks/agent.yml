@@ -31,3 +31,4 @@
     state: ready
     token: "{{ proconsul_token }}"
     timeout: "{{ proconsul_timeout }}"
+  when: not ansible_check_mode

@@ -2,6 +2,10 @@
 - name: Deploy Proconsul, and stop on all hosts if one fails
   any_errors_fatal: true
   block:
+    - name: Examine the hosts
+      ansible.builtin.import_tasks: scan.yml
+      when: proconsul_apply | bool
+
     - name: Check the site directory
       ansible.builtin.import_tasks: site.yml
 
@@ -30,5 +34,20 @@
       ansible.builtin.include_tasks: agent.yml
       when: not proconsul_installed.done
 
+    # A new host needs its rules, and so does a member whose file no longer has any.
+    - name: Install Patroni and PostgreSQL, and update the dynamic configuration
+      proconsul_database:
+        step: prepare
+        directory: "{{ proconsul_site.directory }}"
+        patroni_dir: "{{ proconsul_patroni_dir }}"
+        patroni_unit: "{{ proconsul_patroni_unit }}"
+        patroni_instances: "{{ proconsul_patroni_instances }}"
+        timeout: "{{ proconsul_timeout }}"
+      when: proconsul_members.by is defined
+
     - name: Set up the programs that use the agent
       ansible.builtin.import_tasks: programs.yml
+
+    - name: Start the databases, and check the site
+      ansible.builtin.import_tasks: databases.yml
+      when: proconsul_apply | bool

@@ -14,13 +14,8 @@
 - name: Install the copy
   when: not (ansible_check_mode and proconsul_copied is changed)
   block:
-    # needrestart would restart all servers at once.
     - name: Install the Debian package
-      ansible.builtin.apt:
-        deb: /var/cache/proconsul.deb
-        allow_downgrade: true
-      environment:
-        NEEDRESTART_SUSPEND: "1"
+      proconsul_install:
       when: proconsul_facts.format == 'deb'
 
     # The RPM is not signed, and needs nothing from a repository.

@@ -9,6 +9,9 @@
     files: "{{ dict(paths | map('basename') | zip(query('file', *paths, rstrip=false))) }}"
     patroni_dir: "{{ patroni_dir }}"
     patroni_unit: "{{ proconsul_patroni_unit }}"
+    patroni_instances: "{{ proconsul_patroni_instances }}"
+    links_patroni: "{{ not proconsul_apply | bool }}"
+    replaces_pgbouncer: "{{ proconsul_pgbouncer is defined }}"
     foreign_scopes: "{{ proconsul_site.foreign_scopes | default([]) }}"
     ordinary_names: "{{ proconsul_ordinary_names }}"
     token: "{{ proconsul_token }}"
@@ -22,7 +25,9 @@
     names: >-
       {{ ['database-ca.pem']
          + proconsul_dns | bool | ternary(['dnsmasq.conf', 'primary-names'], [])
-         + proconsul_pgbouncer | bool | ternary(['pgbouncer.ini', 'pgbouncer-dns.conf', 'pgbouncer-users.txt'], []) }}
+         + proconsul_pgbouncer | default(proconsul_apply) | bool
+         | ternary(['pgbouncer.ini', 'pgbouncer-dns.conf', 'pgbouncer-users.txt'], []) }}
     patroni_dir: ""
   proconsul_programs: *arguments
+  register: proconsul_applications
   when: paths | reject('search', '[.]pem$') | list | length > 0

@@ -6,6 +6,7 @@
     name: "{{ inventory_hostname }}"
     patroni_dir: "{{ proconsul_patroni_dir }}"
     patroni_unit: "{{ proconsul_patroni_unit }}"
+    patroni_instances: "{{ proconsul_patroni_instances }}"
     patroni_files: "{{ query('fileglob', proconsul_site_dir | realpath ~ '/hosts/' ~ inventory_hostname ~ '/patroni-*.yml') }}"
   register: proconsul_facts
 
@@ -15,6 +16,7 @@
     name: "{{ item }}"
     patroni_dir: "{{ proconsul_patroni_dir }}"
     patroni_unit: "{{ proconsul_patroni_unit }}"
+    patroni_instances: "{{ proconsul_patroni_instances }}"
     patroni_files: "{{ query('fileglob', proconsul_site_dir | realpath ~ '/hosts/' ~ item ~ '/patroni-*.yml') }}"
   loop: "{{ groups.proconsul | difference(ansible_play_batch) | difference(proconsul_hosts_down) }}"
   when: (proconsul_site_dir | realpath ~ '/hosts/' ~ item ~ '/server.hcl') is file
@@ -37,6 +39,7 @@
     serving: "{{ servers | length > 0 }}"
     hosts: "{{ ansible_play_batch }}"
     package: "{{ proconsul_package }}"
+    versions: "{{ ansible_play_batch | map('extract', hostvars) | map(attribute='proconsul_members.versions', default=[]) | flatten }}"
     restore: "{{ proconsul_restore }}"
     command: "{{ proconsul_site_command }}"
   delegate_to: "{{ servers | first | default(inventory_hostname) }}"

@@ -107,6 +107,19 @@ static bool host_replace(struct site *site, const char *name)
     return true;
 }
 
+/* Returns true if the command describes clusters, and the site has none of them. */
+static bool scopes_are_new(const struct site *site, const json_t *options)
+{
+    const char *scope;
+
+    for (size_t i = 0; (scope = site_item(options, "scope", i)) != NULL; i++) {
+        if (json_object_get(site->clusters, scope) != NULL) {
+            return false;
+        }
+    }
+    return option_size(options, "scope") > 0;
+}
+
 /* Adds the hosts of an option, and reduces its values from "NAME[=ADDRESS]" to "NAME". `named` has
  * a list of the given addresses for each host that the command has named. */
 static bool hosts_add(struct site *site, json_t *options, const char *option, json_t *named)
@@ -116,12 +129,15 @@ static bool hosts_add(struct site *site, json_t *options, const char *option, js
     for (size_t i = 0; (item = site_item(options, option, i)) != NULL; i++) {
         const char *name = site_format(site, "%.*s", (int)strcspn(item, "="), item);
         const char *equals = strchr(item, '=');
+        /* A new cluster can use the present hosts. An address suggests another machine. */
+        const bool may_exist =
+            equals == NULL && strcmp(option, "server") != 0 && scopes_are_new(site, options);
 
         if (strcmp(option, "replace") == 0) {
             if (!host_replace(site, name)) {
                 return false;
             }
-        } else if (json_object_get(site->hosts, name) != NULL &&
+        } else if (!may_exist && json_object_get(site->hosts, name) != NULL &&
                    json_object_get(named, name) == NULL) {
             return site_error(
                 site,
@@ -188,10 +204,12 @@ static void patroni_configure(struct site *site, const char *scope)
                                 "run `proconsul site generate`.",
                                 scope, description));
     if (cli_option(site->call, "pg-version") == NULL) {
-        site_note(site, site_format(site,
-                                    "%s needs PostgreSQL %d, as in Debian 12. For Debian 13, set "
-                                    "pg_version = 17 in %s, and run `proconsul site generate`.",
-                                    scope, SITE_DEFAULT_PG_VERSION, description));
+        site_note(site,
+                  site_format(site,
+                              "%s gets its hosts' version of PostgreSQL from `site apply`. For "
+                              "an installation by hand with another than %d, set pg_version in %s, "
+                              "and run `proconsul site generate`.",
+                              scope, SITE_DEFAULT_PG_VERSION, description));
     }
 }
 
@@ -246,7 +264,11 @@ static bool patroni_apply(struct site *site, const char *scope, bool added)
             "does not write the configuration of an existing cluster",
             scope);
     }
-    /* Without the attribute, an earlier cluster has the default directory. */
+    /* Without the attributes, an earlier cluster has the default version and directory. */
+    if (!added && cli_option(call, "pg-version") != NULL) {
+        (void)json_object_update_missing_new(
+            cluster, json_pack("{si}", "pg_version", SITE_DEFAULT_PG_VERSION));
+    }
     if (!added && directory != NULL) {
         site_set(cluster, "pg_data_dir", site_pg_data_dir(site, scope));
     }
@@ -391,6 +413,48 @@ static bool add(struct site *site)
     return options_apply(site) && site_commit(site);
 }
 
+/* Records the versions of -pg-version, which are "SCOPE=VERSION", in the clusters that name none.
+ */
+static bool versions_record(struct site *site)
+{
+    const json_t *options = site_options(site);
+    json_t *recorded = site_keep(site, json_object());
+    const char *item;
+
+    for (size_t i = 0; (item = site_item(options, "pg-version", i)) != NULL; i++) {
+        struct slice text = slice_from_text(item);
+        const char *scope = site_trim(site, slice_take_field(&text, '='));
+        json_t *cluster = json_object_get(site->clusters, scope);
+        uint64_t number = 0;
+
+        if (!site_configures_patroni(cluster) || !decimal_parse(text, INT32_MAX, &number)) {
+            return site_error(site,
+                              "-pg-version needs SCOPE=VERSION for a cluster with "
+                              "configure_patroni, but has \"%s\"",
+                              item);
+        }
+        const json_int_t version = (json_int_t)number;
+
+        if (site_number(recorded, scope, version) != version) {
+            return site_error(site,
+                              "The hosts of %s have PostgreSQL %lld and %lld. Choose one with "
+                              "pg_version in %s",
+                              scope, site_number(recorded, scope, 0), version,
+                              site_path(site, SITE_DESCRIPTION));
+        }
+        if (json_object_get(cluster, "pg_version") == NULL) {
+            (void)json_object_set_new(cluster, "pg_version", json_integer(version));
+            (void)json_object_set_new(recorded, scope, json_integer(version));
+        }
+    }
+    return true;
+}
+
+static bool generate(struct site *site)
+{
+    return versions_record(site) && site_commit(site);
+}
+
 /* Replaces the keys of the named clusters, or of all that have a fence. */
 static bool rotate_fence_keys(struct site *site)
 {
@@ -458,8 +522,9 @@ static int run(const struct cli_call *call)
         const char *name;
         bool (*run)(struct site *site);
     } actions[] = {{"add", add},
+                   {"apply", site_apply},
                    {"create", create},
-                   {"generate", site_commit},
+                   {"generate", generate},
                    {"reissue", site_reissue},
                    {"remove", site_remove},
                    {"revoke", site_revoke},
@@ -501,7 +566,7 @@ static int run(const struct cli_call *call)
     {"scope", CLI_TEXT, "name,...", "Patroni clusters that each database host of this command belongs to."}, \
     {"port", CLI_TEXT, "port", "PostgreSQL's port in that cluster. Default: 5432, unless another cluster on its hosts may have it."}, \
     {"existing", CLI_SWITCH, NULL, "That cluster already runs, so write no complete configuration of Patroni for it."}, \
-    {"pg-version", CLI_TEXT, "number", "PostgreSQL's major version in a new cluster, at least 14. Default: 15, as in Debian 12."}, \
+    {"pg-version", CLI_TEXT, "number", "PostgreSQL's major version in a new cluster, at least 14. Default: that of its hosts with `site apply`, and otherwise 15."}, \
     {"pg-data-dir", CLI_TEXT, "path", "PostgreSQL's data directory in a new cluster. Default: /var/lib/postgresql/SCOPE."}, \
     {"rest-port", CLI_TEXT, "port", "Port of Patroni's REST API. Default: 8008, or the next free one for a new cluster."}, \
     {"early-failover", CLI_OPTIONAL, "seconds", "Silence of the primary's host after which a new cluster fails over, or 0 for the whole ttl. Default: 19."}, \
@@ -518,6 +583,14 @@ static const struct cli_option add_options[] = {
     HOST_OPTIONS,
     {"replace", CLI_TEXT, "name[=ip],...",
      "Existing hosts that get new files and tokens. They keep their roles."},
+    {0}};
+static const struct cli_option apply_options[] = {
+    COMMON_OPTIONS,
+    {"ansible-dir", CLI_TEXT, "path",
+     "Directory of the playbook and the role. Default: /usr/share/proconsul/ansible."},
+    {"package", CLI_TEXT, "path",
+     "Package for the hosts. Default: this version's in the current directory. Without one, the "
+     "hosts keep their program."},
     {0}};
 static const struct cli_option create_options[] = {
     HOST_OPTIONS,
@@ -536,6 +609,8 @@ static const struct cli_option generate_options[] = {
     COMMON_OPTIONS,
     {"installed", CLI_TEXT, "revision,...",
      "Revisions that the hosts have. Change nothing if this directory lacks one of them."},
+    {"pg-version", CLI_TEXT, "scope=number,...",
+     "PostgreSQL's versions on the hosts, which become the pg_version of a cluster without one."},
     {"restore", CLI_TEXT, "revision,...",
      "Revisions of another copy, which this directory replaces on purpose."},
     {0}};
@@ -553,6 +628,17 @@ const struct cli_command cli_site_commands[] = {
      .examples = "site add -database db3=10.0.0.13 -scope main",
      .options = add_options,
      .local = true,
+     .run = run},
+    {.name = "apply",
+     .synopsis = "Makes the hosts agree with the site's description",
+     .arguments = "[options] [-- ARGUMENTS]",
+     .about =
+         "The command runs Ansible, which installs the packages and files, starts new clusters\n"
+         "and members, and checks the result. The arguments go to ansible-playbook.",
+     .examples = "site apply -dry-run\nsite apply -- --user admin --ask-become-pass",
+     .options = apply_options,
+     .local = true,
+     .arguments_max = CLI_ARGUMENTS_ANY,
      .run = run},
     {.name = "create",
      .synopsis = "Writes the files for a new site with TLS, ACLs and backups",

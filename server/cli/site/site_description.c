@@ -428,16 +428,14 @@ static bool rest_port_is_taken(const struct site *site, const json_t *cluster, i
     return false;
 }
 
-/* The description shows the defaults that the operator is most likely to have to change. */
-static void complete_patroni(const struct site *site, json_t *cluster)
+static void complete_rest_port(const struct site *site, json_t *cluster)
 {
     int port = SITE_DEFAULT_REST_PORT;
 
     while (rest_port_is_taken(site, cluster, port)) {
         port++;
     }
-    (void)json_object_update_missing_new(
-        cluster, json_pack("{si si}", "pg_version", SITE_DEFAULT_PG_VERSION, "rest_port", port));
+    (void)json_object_update_missing_new(cluster, json_pack("{si}", "rest_port", port));
 }
 
 void site_use_all_clusters(struct site *site, json_t *host)
@@ -463,6 +461,6 @@ void site_complete_cluster(struct site *site, const char *scope)
         (void)json_object_set_new(cluster, "port", json_integer(SITE_DEFAULT_PORT));
     }
     if (site_configures_patroni(cluster)) {
-        complete_patroni(site, cluster);
+        complete_rest_port(site, cluster);
     }
 }

@@ -295,7 +295,7 @@ bool site_commit(struct site *site)
         saved = site_format(site, "saved/%u", number);
     }
     if (cli_option_on(site->call, "dry-run")) {
-        cli_say("==> This is a dry run. It changes nothing, and shows what would happen.\n");
+        cli_say(SITE_DRY_RUN);
     } else if (site->lock_fd < 0 && (mkdir(site->dir, 0700) != 0 || !directory_lock(site))) {
         return site_error(site, "Cannot create %s: %s", site->dir, strerror(errno));
     } else if (!write_all(site, saved)) {

@@ -136,9 +136,8 @@ static json_t *previous_record(struct site *site, const char *scope)
 
 static void report_cluster(struct site *site, const char *scope, const json_t *cluster, json_t *new)
 {
-    const bool first = site_rest_port(cluster) == SITE_DEFAULT_REST_PORT;
-    const char *tool =
-        site_format(site, "patronictl -c /etc/patroni/%s.yml", first ? "config" : scope);
+    const char *tool = site_format(site, "patronictl -c /etc/patroni/%s.yml",
+                                   site_needs_instance(cluster) ? scope : "config");
     json_t *old = previous_record(site, scope);
     json_t *before = json_object_get(old, "postgresql"),
            *after = json_object_get(new, "postgresql");

@@ -15,6 +15,11 @@ int site_rest_port(const json_t *cluster)
     return (int)site_number(cluster, "rest_port", SITE_DEFAULT_REST_PORT);
 }
 
+bool site_needs_instance(const json_t *cluster)
+{
+    return site_rest_port(cluster) != SITE_DEFAULT_REST_PORT;
+}
+
 const char *site_pg_data_dir(struct site *site, const char *scope)
 {
     const json_t *given = json_object_get(json_object_get(site->clusters, scope), "pg_data_dir");
@@ -111,7 +116,7 @@ static json_t *postgresql_section(struct site *site, const struct site_member *m
     site_set(section, "data_dir", site_pg_data_dir(site, member->scope));
     site_set(section, "bin_dir", site_format(site, "/usr/lib/postgresql/%d/bin", version));
     /* Patroni overwrites this file, so only one cluster of a host can have the default one. */
-    if (site_rest_port(member->cluster) != SITE_DEFAULT_REST_PORT) {
+    if (site_needs_instance(member->cluster)) {
         site_set(section, "pgpass", site_format(site, POSTGRES_HOME "/%s.pgpass", member->scope));
     }
     /* Patroni would otherwise log in at `localhost`, and any local user can listen on ::1. */

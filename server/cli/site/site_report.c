@@ -262,6 +262,10 @@ void site_report(struct site *site, const char *saved)
         cli_say("==> %s\n", name);
     }
     site_dynamic_report(site);
+    if (json_object_size(site->changes) > 0) {
+        cli_say("==> `proconsul site apply` installs the files, and makes these changes on the "
+                "hosts.\n");
+    }
     site_choices_report(site);
     print_leftovers(site);
 }

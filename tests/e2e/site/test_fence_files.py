@@ -154,9 +154,7 @@ def test_a_delay_that_is_no_shorter_than_the_long_one_is_named_and_left_out(shop
 
 
 def test_a_postgresql_that_ignores_standby_signal_is_refused(shop):
-    shop.edit(
-        re.search(r"pg_version = \d+", shop.read("description.hcl")).group(), "pg_version = 11"
-    )
+    shop.edit("fence = true", "fence = true\n  pg_version = 11")
     assert "PostgreSQL 12 or later" in shop.refuse("generate")
 
 

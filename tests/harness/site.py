@@ -81,6 +81,7 @@ class Site:
         # Each boot copies these files into the host. Unless the test supplies a directory, the
         # first boot installs the program and its units there.
         self.image = pathlib.Path(self.dir, "image")
+        self.root = pathlib.Path("/")  # the system of which a booted host gets an overlay
         if namespaces or systemd:
             self.network = subnet
             self._create_bridge()

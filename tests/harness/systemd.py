@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 BUILD = os.path.dirname(BINARY)
 ENV = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8", "container": "test"}
 TARGETS = "basic multi-user network network-online shutdown sockets sysinit"
-SERVICES = "patroni patroni@ pgbouncer prometheus ssh"  # These are copied from this system.
+SERVICES = "patroni patroni@ pgbouncer prometheus ssh"  # These are copied from the root.
 
 # Records each end of the agent in its log. The unit counts status 1 as a success and restarts the
 # agent, so only MAINPID, which is empty after an exit, shows whether a command has stopped it.
@@ -45,14 +45,14 @@ sh -ec 'echo $$ >"$0/cgroup.procs"; exec "$@"' "$group" \
     unshare --cgroup --ipc --mount --pid --uts --kill-child "$@"
 """
 
-# Boots systemd without any of this system's units. $0 is the scratch directory. The directories $1
-# and $0/files are copied into the new root. The other arguments are pairs of a directory and its
-# mount point.
+# Boots systemd without any of this system's units. $0 is the scratch directory. The new root is
+# an overlay of $1, into which the directories $2 and $0/files are copied. The other arguments are
+# pairs of a directory and its mount point.
 BOOT = r"""
 cd "$0"
 mount -t tmpfs tmpfs layers
 mkdir layers/upper layers/work
-mount -t overlay overlay -o lowerdir=/,upperdir=layers/upper,workdir=layers/work root
+mount -t overlay overlay -o lowerdir="$1",upperdir=layers/upper,workdir=layers/work root
 for dir in dev run tmp etc/systemd usr/lib/systemd/system usr/lib/systemd/system-generators; do
     mount -t tmpfs -o mode=755 tmpfs root/$dir
 done
@@ -64,13 +64,14 @@ mount -t proc proc root/proc
 mount --bind -o ro root/proc/sys root/proc/sys
 mount -t sysfs -o ro sysfs root/sys
 mount -t cgroup2 cgroup2 root/sys/fs/cgroup
-cp -r "$1/." files/. root
+cp -r "$2/." files/. root
 rm -f root/var/lib/man-db/auto-update # Each installation would index all manual pages.
 # An overlay does not show the mounts with which tests/platforms/current.sh replaces programs.
 for path in $(findmnt --raw --noheadings --output TARGET --options ro | grep ^/usr/); do
-    mount --bind "$path" "root$path"
+    [ "$1" != / ] || mount --bind "$path" "root$path"
 done
-shift
+lower=$1
+shift 2
 while [ $# -gt 0 ]; do
     mkdir -p "root$2"
     mount --bind "$1" "root$2"
@@ -81,7 +82,7 @@ pivot_root . old
 umount -l /old
 ln -s /proc/self/fd /dev/fd
 ln -s fd/0 /dev/stdin
-id consul >/dev/null 2>&1 || useradd --system --user-group consul
+[ "$lower" != / ] || id consul >/dev/null 2>&1 || useradd --system --user-group consul
 exec /lib/systemd/systemd --unit=multi-user.target --log-target=null
 """
 
@@ -109,7 +110,9 @@ class Systemd:
         points = sum(({site.dir: site.dir} | mounts).items(), ())
         # The process gets the agent's log, in which it then searches for defects.
         log_path = self._log_pattern.replace("%N", "proconsul")
-        self.process = host.start("systemd", *command, site.image, *points, log_path=log_path)
+        self.process = host.start(
+            "systemd", *command, site.root, site.image, *points, log_path=log_path
+        )
         self.process.on_log = self._check_ends
 
     def _write_units(self, units: pathlib.Path) -> None:
@@ -123,7 +126,7 @@ class Systemd:
             (units / name).write_text(text)
         for name in SERVICES.split():
             with contextlib.suppress(FileNotFoundError):  # Only the deep tests need some of them.
-                shutil.copy("/lib/systemd/system/%s.service" % name, units)
+                shutil.copy(self.host.site.root / ("lib/systemd/system/%s.service" % name), units)
 
     def has_booted(self) -> bool:
         assert self.process.alive(), "systemd did not boot"

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from harness import network, wait_for
-from harness.topics.guides import TUTORIAL, GuideSite, guide, secret_in
+from harness.topics.guides import RESOLV_CONF, GuideSite, guide, secret_in
 from harness.topics.site_files import printed_commands, succeed
 
 STANDBY, ACLS = "standby-datacenter", "acl-replication"
@@ -167,9 +167,7 @@ def start_standby(source, target, subnet, datacenter):
         set_local_settings(target, guide(STANDBY, "standby.hcl", dc1=datacenter))
         primary.run(guide(STANDBY, "keep-wal"), stdin="y\n")
         for host in target.of("db"):
-            host.run(
-                "rm -f /etc/resolv.conf; cat >/etc/resolv.conf", stdin=TUTORIAL["/etc/resolv.conf"]
-            )
+            host.run("rm -f /etc/resolv.conf; cat >/etc/resolv.conf", stdin=RESOLV_CONF)
             host.run(
                 "dnsmasq -C -", stdin=(target.files(host).parents[1] / "dnsmasq.conf").read_text()
             )

@@ -36,6 +36,7 @@ nav:
       - how-to/backup.md
   - Run a site:
       - reference/status.md
+      - how-to/ansible.md
       - how-to/servers.md
       - how-to/upgrade.md
       - how-to/upgrade-cluster.md
@@ -78,7 +79,6 @@ nav:
       - how-to/migrate-datacenters.md
       - how-to/from-etcd.md
       - how-to/by-hand.md
-      - how-to/ansible.md
       - how-to/systemd.md
       - how-to/container.md
       - how-to/cloud.md

@@ -16,11 +16,15 @@ from harness.topics.ansible import (
     ManagedSite,
     changed_hosts,
 )
-from harness.topics.guides import POOLED_PRIMARY, guide
+from harness.topics.guides import POOLED_PRIMARY, TUTORIAL, guide
 from harness.topics.releases import each_release, program_of
 
 pytestmark = pytest.mark.deep
 
+LARGE_SITE = "proconsul site create -server %s -database %s -scope patroni -app %s" % tuple(
+    ",".join("%s-%d=%s%d" % (kind, number, SUBNET, number) for number in numbers)
+    for kind, numbers in (("server", range(1, 6)), ("db", range(11, 15)), ("app", (21, 22)))
+)
 FENCE, FENCE_FILE = "proconsul-fence@patroni", "/etc/patroni/fence-patroni.conf"
 
 
@@ -37,8 +41,8 @@ def test_three_commands_give_eleven_empty_hosts_their_agents():
     with ManagedSite() as site:
         for host in site.hosts:
             assert host.attempt("command -v proconsul").returncode != 0
-        site.app.run(guide("ansible", "install"))
-        site.create(guide("ansible", "create"))
+        site.app.run(TUTORIAL["install"])
+        site.create(LARGE_SITE)
         site.play()
         assert site.app.run("proconsul members").count("alive") == 11
         assert [peer["Voter"] for peer in site.peers()] == [True] * 5

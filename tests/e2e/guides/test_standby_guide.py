@@ -13,7 +13,7 @@ from harness import Site, blocks, network, run_program, wait_for
 from harness.database import pg_bin
 from harness.network import SUBNET
 from harness.systemd import BUILD, ENV
-from harness.topics.guides import TUTORIAL
+from harness.topics.guides import RESOLV_CONF, TUTORIAL
 from harness.topics.site_files import give_passwords, install_certificates, succeed
 
 pytestmark = pytest.mark.deep
@@ -25,7 +25,7 @@ BLOCKS = {
     "proconsul.hcl": GUIDE["proconsul.hcl"].replace("dc2", "dc1").replace("10.0.1.", "10.0.0."),
     "server.hcl": re.sub("retry_join_wan.*", "", GUIDE["server.hcl"]),
     "dnsmasq.conf": "no-resolv\nserver=/consul/127.0.0.1#8600\n",
-    "resolv.conf": TUTORIAL["/etc/resolv.conf"],
+    "resolv.conf": RESOLV_CONF,
 }
 AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups "
 SHELL = ("unshare", "--mount", "sh", "-ec")

@@ -1,61 +1,40 @@
-"""Follows docs/tutorial/patroni.md from its own text, with the Debian package, apt and systemd.
+"""Builds the site of docs/tutorial/patroni.md with the steps by hand of docs/how-to/deploy.md, with
+the Debian package, apt and systemd, and then follows the rest of the tutorial.
+test_ansible_apply.py follows its first steps.
 
-The hosts are overlays of this system, so they already have Patroni, PostgreSQL and PgBouncer. Shell
-functions stand in for ssh and scp."""
+The hosts are overlays of this system, so they already have Patroni, PostgreSQL and PgBouncer."""
 import contextlib
 import os
 import pathlib
 import re
+import shutil
 
 import pytest
 
-from harness import ROOT, Site, blocks, run_program, systemd, wait_for
+from harness import ROOT, Site, blocks, run_program, wait_for
 from harness.database import pg_bin
 from harness.network import SUBNET
 from harness.topics.doctor import IGNORE_LOAD
-from harness.topics.guides import TUTORIAL, GuideSite, guide
-from harness.topics.images import PAGE, STEPS, build_image
+from harness.topics.guides import RESOLV_CONF, TUTORIAL, GuideSite, guide
+from harness.topics.images import build_image
 from harness.topics.recent_patroni import recent_patroni
 from harness.topics.site_files import succeed
 
-FILES = re.findall(r"```(?!sh )\w+ (\S+)", STEPS)
 VERSION = pathlib.Path(pg_bin()).parent.name
 FIRST_INSTALLATION = """db_stop() { exit; }  # The rest would start the units.
 . /usr/share/postgresql-common/maintscripts-functions; configure_version 15"""
-
-# The loop runs outside the hosts. It has no PATH, so a misplaced quote cannot harm this system.
-REMOTE = r"""
-tools=$PATH PATH=/nonexistent
-ssh() { eval pid=\$pid_${1##*.}; shift; PATH=$tools nsenter -at $pid sh -c "cd /root; $*"; }
-grep() { /bin/grep "$@"; }
-scp() {
-    sources=
-    while [ $# -gt 1 ]; do sources="$sources $1"; shift; done
-    target=${1%:}
-    eval pid=\$pid_${target##*.}
-    /bin/cp $sources /proc/$pid/root/root/
-}
-"""
 
 
 def localize(text):
     return re.sub(r"\b15\b", VERSION, text).replace("10.0.0.", SUBNET)
 
 
-def count_commands(script):
-    """Counts each program that a script starts, also in a pipeline or a remote command."""
-    parts = re.split(r"[\n|;&]", re.sub(r"\\\n|'.*'", "", script))
-    return sum(not re.fullmatch(r"for .*|do|done|(\w+=\S+ ?)*", part.strip()) for part in parts)
-
-
 @pytest.mark.default
-def test_the_page_counts_its_commands_and_files_correctly():
-    scripts = re.findall(r"```sh \S+\n(.*?)```", STEPS, re.S)
-    assert STEPS.count("```") == 2 * (len(scripts) + len(FILES))
-    commands = sum(map(count_commands, scripts))
-    assert commands <= 30 and len(FILES) <= 5
-    assert "write %d files and enter %d commands" % (len(FILES), commands) in PAGE
-    assert "repeats %d of those" % count_commands(TUTORIAL["databases"]) in PAGE
+def test_the_page_needs_three_commands():
+    page = pathlib.Path(ROOT, "docs/tutorial/patroni.md").read_text()
+    steps = page[: page.index("```sh primary")].replace("\\\n", "")
+    scripts = re.findall(r"(?s)```\w+ \S+\n(.*?)\n```", steps)
+    assert len(scripts) == 3 and not re.search(r"[\n|;&]", "".join(scripts))
 
 
 @pytest.mark.default
@@ -146,28 +125,17 @@ def empty_site(image):
 def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
     databases, app = [boot(site, number) for number in (11, 12, 13)], boot(site, 21)
 
-    def run_with_ssh(script):
-        pids = {"pid_" + db.address[-2:]: str(db.systemd.pid) for db in databases}
-        command, env = ["sh", "-ec", REMOTE + localize(script)], systemd.ENV | pids
-        return run_program(command, env=env, cwd=app.directory, check=True, timeout=600).stdout
-
-    def set_up_databases():
-        """The last host has a database at first, and the loop must leave it alone."""
-        taken = databases[-1]
-        run(taken, "pg_createcluster 15 main")
-        skipped = "Skipping db-13, which has /etc/postgresql/%s/main\n" % VERSION
-        assert run_with_ssh(TUTORIAL["databases"]).endswith(skipped)
-        run(taken, "test -e /var/lib/postgresql/15/main/PG_VERSION; test ! -e db-13")
-        run(taken, "pg_dropcluster 15 main")
-        run_with_ssh(TUTORIAL["databases"].replace("db-11=10.0.0.11 db-12=10.0.0.12 ", ""))
-        # The hosts had PostgreSQL's package already, so this repeats its first installation.
-        run(taken, FIRST_INSTALLATION)
-        assert run(taken, "pg_lsclusters -h") == ""
+    def install_agent(host, name):
+        shutil.copytree(app.path("/root/site/hosts/" + name), host.path("/root/files"))
+        run(
+            host, "cd files; apt-get install -y /opt/proconsul_*.deb\n" + guide("deploy", "install")
+        )
 
     def create_roles():
-        (lookup,) = re.findall(r"\$\((.*)\)", TUTORIAL["roles"])
-        address = wait_output(app, lookup, r"^[\d.]+$")[0]
-        run_with_ssh(TUTORIAL["roles"].replace("$(%s)" % lookup, address))
+        address = wait_output(app, "dig +short master.patroni.service.consul", r"^[\d.]+$")[0]
+        (primary,) = [host for host in databases if host.address == address]
+        command = guide("applications", "roles", PORT="5432").split("'")[1]
+        primary.shell(command, input=app.path("/root/site/roles/patroni/create.sql").read_text())
 
     def wait_primary(old=None):
         others = {host.address: host for host in databases if host is not old}
@@ -183,16 +151,18 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
         file = app.path("/root/site/roles/patroni/shop.password")
         return re.sub(r"\bPASSWORD\b", lambda _: file.read_text().strip(), text)
 
-    run(app, "cp /opt/proconsul_*.deb .")
-    for name in re.findall(r"```\w+ (\S+)", STEPS[: STEPS.index("\n## 4. ")]):
-        if name in FILES:
-            write(app, name, TUTORIAL[name])
-        elif name == "databases":
-            set_up_databases()
-        elif name == "roles":
-            create_roles()
-        else:
-            run(app, TUTORIAL[name])
+    run(app, "dpkg -i /opt/proconsul_*.deb\n" + TUTORIAL["create"].strip() + " -pg-version 15")
+    for host in databases:
+        install_agent(host, "db-" + host.address[-2:])
+        run(host, "cd files\n" + guide("deploy", "packages") + guide("deploy", "patroni"))
+    # The hosts had PostgreSQL's package already, so this repeats its first installation.
+    run(databases[0], FIRST_INSTALLATION)
+    assert run(databases[0], "pg_lsclusters -h") == ""
+    install_agent(app, "app-21")
+    run(app, "cd files\n" + guide("deploy", "application"))
+    write(app, "/etc/resolv.conf", RESOLV_CONF)
+    create_roles()
+    run(app, "cd files\n" + guide("applications", "pgbouncer"))
 
     # The second writer has no timeouts of its own, so only PgBouncer can free it from a dead host.
     writer = blocks("how-to/applications.md")["application.py"]

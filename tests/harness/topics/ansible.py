@@ -18,7 +18,7 @@ from harness.agent import PATIENT
 from harness.network import SUBNET
 from harness.process import Process, run_program
 from harness.sources import BINARY, ROOT
-from harness.topics.guides import TUTORIAL, USERLIST, GuideHost, GuideSite, guide
+from harness.topics.guides import RESOLV_CONF, USERLIST, GuideHost, GuideSite, guide
 from harness.topics.images import build_image
 
 CREATE = (
@@ -216,7 +216,7 @@ class ManagedSite(GuideSite):
         self.write("local/servers.hcl", SERVERS)
         for host in self.of("db"):
             self.write("local/hosts/%s.hcl" % host.name, guide("applications", "db-replica.hcl"))
-        self.app.host.path("/etc/resolv.conf").write_text(TUTORIAL["/etc/resolv.conf"])
+        self.app.host.path("/etc/resolv.conf").write_text(RESOLV_CONF)
         self.app.host.path("/etc/pgbouncer/userlist.txt").write_text(USERLIST)
 
     def start_patroni(self) -> None:

@@ -35,6 +35,7 @@ from harness.waiting import StallMeter, wait_for
 Step = Callable[["GuideHost"], object]
 
 TUTORIAL = blocks("tutorial/patroni.md")
+RESOLV_CONF = blocks("how-to/deploy.md")["/etc/resolv.conf"]
 DEMOTED = "demoting self because DCS is not accessible and I was a leader"
 PATRONICTL = "patronictl -c /etc/patroni/config.yml "
 APT_GET = '#!/bin/sh\nexec install "$2" /usr/bin/proconsul\n'

@@ -1,4 +1,4 @@
-"""Builds the files for hosts that install the Debian package with apt, as the tutorial does."""
+"""Builds the files for hosts that install the Debian package with apt, as the guides do."""
 import fcntl
 import hashlib
 import pathlib
@@ -7,12 +7,10 @@ import shutil
 import subprocess
 
 from harness.sandbox import online
-from harness.sources import BINARY, ROOT
+from harness.sources import BINARY, ROOT, blocks
 from harness.systemd import BUILD
 
-PAGE = pathlib.Path(ROOT, "docs/tutorial/patroni.md").read_text()
-STEPS = PAGE[PAGE.index("\n## 1. ") : PAGE.index("\n## Try ")]
-PACKAGES = re.findall(r"\.deb ([a-z0-9 -]+)", "\n".join(re.findall("apt-get .*", STEPS)))
+PACKAGES = re.findall(r"apt-get install -y (.*)", "".join(blocks("how-to/deploy.md").values()))
 
 # The hosts cannot reach a mirror, so apt's cache gets the packages that this system lacks.
 SCRIPT = f"""

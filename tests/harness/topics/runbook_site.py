@@ -260,7 +260,7 @@ class RunbookSite:
                 self._boot(host)
             create = TUTORIAL["create"][TUTORIAL["create"].index("proconsul site") :]
             cluster = "-scope shop -pg-data-dir /var/lib/postgresql/patroni"
-            create = create.replace("-pg-version 15", "-pg-version " + pg_bin().split("/")[-2])
+            cluster += " -pg-version " + pg_bin().split("/")[-2]
             # The runbooks' commands on the database hosts look for the orders in `postgres`.
             create = create.replace("-dbname shop", "-dbname shop=postgres")
             if not self.fenced:

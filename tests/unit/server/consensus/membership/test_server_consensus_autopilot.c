@@ -71,14 +71,38 @@ static void the_contact_threshold_follows_raft_multiplier(void **state)
     cluster_free(cluster);
 }
 
-/* Lets the leader sweep as if the target had not reported its status. */
+static struct consensus *leading(struct cluster *cluster)
+{
+    const int leader = leader_of(cluster);
+
+    return leader < 0 ? NULL : cluster->servers[leader].consensus;
+}
+
+/* Makes the leader's gossip say that the target has left. */
+static void target_leaves_gossip(struct cluster *cluster)
+{
+    const raft_id id = raft_id_of(cluster, cluster->target);
+
+    ((struct member *)(uintptr_t)consensus_member(leading(cluster), id))->status = MEMBER_LEFT;
+}
+
+/* Lets the leader sweep as if the target had left, and had not reported its status. After a pause
+ * of the machine, gossip corrects the target's state, and another server may lead. */
 static bool target_is_out_when_silent(struct cluster *cluster)
 {
-    struct consensus *consensus = cluster->servers[leader_of(cluster)].consensus;
+    struct consensus *consensus = leading(cluster);
+
+    if (consensus == NULL) {
+        return false;
+    }
+    if (cluster->target == leader_of(cluster)) {
+        cluster->target = (cluster->target + 1) % 4;
+    }
     struct consensus_peer_status *peer_status =
         (struct consensus_peer_status *)(uintptr_t)consensus_peer_status_of(
             consensus, raft_id_of(cluster, cluster->target));
 
+    target_leaves_gossip(cluster);
     if (peer_status != NULL) {
         peer_status->heard_ms = consensus_now_ms(consensus) - CONSENSUS_PEER_STATUS_MS - 1;
     }
@@ -90,22 +114,19 @@ static bool target_is_out_when_silent(struct cluster *cluster)
  * left, and removed that server although it responded. */
 static void a_server_that_responds_stays_although_gossip_says_it_left(void **state)
 {
-    struct cluster *cluster = cluster_new(4);
+    struct cluster *cluster =
+        cluster_new_as((struct cluster_plan){.servers = 4, .raft_multiplier = 5});
 
     (void)state;
     cluster_fill(cluster);
     cluster_wait(cluster, leader_has_watched_all_four);
-    struct consensus *consensus = cluster->servers[leader_of(cluster)].consensus;
+    struct consensus *consensus = leading(cluster);
 
     cluster->target = (leader_of(cluster) + 1) % 4;
-    const raft_id id = raft_id_of(cluster, cluster->target);
-    struct member *member = (struct member *)(uintptr_t)consensus_member(consensus, id);
-
-    member->status = MEMBER_LEFT;
+    target_leaves_gossip(cluster);
     consensus_membership_sweep(consensus, consensus_now_ms(consensus));
     assert_int_equal(consensus->admission.left_id, 0); /* Its removal is not even considered. */
     cluster_wait(cluster, target_is_out_when_silent);
-    member->status = MEMBER_ALIVE;
     cluster_free(cluster);
 }
 
@@ -113,13 +134,6 @@ static void a_server_that_responds_stays_although_gossip_says_it_left(void **sta
 
 /* No test waits for even a fraction of this time. The tests ask autopilot about the future. */
 enum { SHORT_WAIT_MS = CLUSTER_NEVER_STABLE_MS / CONSENSUS_RETURN_FRACTION };
-
-static struct consensus *leading(struct cluster *cluster)
-{
-    const int leader = leader_of(cluster);
-
-    return leader < 0 ? NULL : cluster->servers[leader].consensus;
-}
 
 static bool target_is_promoted_after(struct cluster *cluster, uint64_t wait_ms)
 {

@@ -16,6 +16,7 @@
 #include "kv/util/macros.h"
 #include "server/base/file.h"
 #include "server/base/json.h"
+#include "server/config/config_generated.h"
 #include "server/config/config_internal.h"
 
 /* The arguments and merged settings from which a configuration was built. They are kept for
@@ -121,6 +122,18 @@ static int config_compare_names(const struct dirent **a, const struct dirent **b
     return strcmp((*a)->d_name, (*b)->d_name);
 }
 
+/* This precedes the reading, so a file that is replaced meanwhile does not count as loaded. */
+static void config_note_generated(struct config_settings *settings, const char *directory)
+{
+    char path[4096];
+
+    (void)snprintf(path, sizeof(path), "%s/host.hcl", directory);
+    if (settings->generated == NULL && access(path, F_OK) == 0) {
+        settings->generated = config_scan_generated(directory);
+        settings->generated_dir = directory;
+    }
+}
+
 static int config_read_directory(struct config_settings *settings, const char *path,
                                  struct errmsg *err)
 {
@@ -128,6 +141,7 @@ static int config_read_directory(struct config_settings *settings, const char *p
     struct stat status;
     int rc = 0;
 
+    config_note_generated(settings, path);
     const int count = scandir(path, &entries, NULL, config_compare_names);
     if (count < 0) {
         return errmsg_set_errno(err, -1, "config: Open failed on %.300s", path);
@@ -364,6 +378,12 @@ int config_reload(const struct config *old, struct config **out, struct errmsg *
     }
     *out = config;
     return 0;
+}
+
+json_t *config_generated(const struct config *config, const char **directory)
+{
+    *directory = config->sources == NULL ? NULL : config->sources->settings.generated_dir;
+    return *directory == NULL ? NULL : config->sources->settings.generated;
 }
 
 void config_list_files(const struct config *config, struct buffer *out)

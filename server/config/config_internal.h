@@ -120,8 +120,10 @@ struct config_settings {
     struct buffer ignored;  /* keys that were set but have no effect, each preceded by a space */
     /* files skipped because their names end in neither .json nor .hcl, each preceded by a space */
     struct buffer skipped;
-    struct buffer warnings; /* one line per harmless flaw, to be logged once the log is open */
-    struct slice text;      /* the text of the file being read */
+    json_t *generated; /* the result of config_scan_generated for `generated_dir`, or NULL */
+    const char *generated_dir; /* borrowed from the flags */
+    struct buffer warnings;    /* one line per harmless flaw, to be logged once the log is open */
+    struct slice text;         /* the text of the file being read */
     bool hcl; /* whether that file is in the place of an HCL file, even if it is JSON */
     /* the member that is being read, whose position a message gives; both NULL for a flag */
     const json_t *object;

@@ -49,6 +49,7 @@ void config_settings_deinit(struct config_settings *settings)
     json_decref(settings->checks);
     json_decref(settings->watches);
     json_decref(settings->origins);
+    json_decref(settings->generated);
     buffer_deinit(&settings->problems);
     buffer_deinit(&settings->ignored);
     buffer_deinit(&settings->skipped);

@@ -17,6 +17,7 @@
 #include "server/base/file.h"
 #include "server/base/notify.h"
 #include "server/base/version.h"
+#include "server/daemon/daemon_installed.h"
 #include "server/daemon/daemon_internal.h"
 #include "server/daemon/daemon_scopes.h"
 #include "server/daemon/process.h"
@@ -395,6 +396,7 @@ int daemon_reload(void *context, struct errmsg *err)
     daemon_files_reload(daemon, config);
     daemon_watches_set(daemon, config);
     daemon_report_unapplied(daemon, config);
+    daemon_installed_load(daemon, config);
     config_free(config);
     log_write(LOG_INFO, "agent",
               "Configuration reload complete: services, checks, DNS, log level, limits, snapshots, "
@@ -692,6 +694,7 @@ static int daemon_start(struct daemon_life *life, struct errmsg *err)
         return -1;
     }
     daemon_note_cluster_ports(config);
+    daemon_installed_load(daemon, config);
     if (!log_is_json()) {
         daemon_print_banner(daemon);
     }
@@ -748,6 +751,7 @@ static void daemon_stop(struct daemon *daemon)
     daemon_watches_set(daemon, NULL);
     daemon_files_stop(daemon);
     daemon_stop_doctor(daemon);
+    daemon_installed_stop(daemon);
     if (daemon->http != NULL) {
         http_server_refuse_requests(daemon->http);
     }

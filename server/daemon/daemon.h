@@ -157,6 +157,7 @@ struct daemon {
     struct doctor_responder responder; /* Its loop is NULL unless it is running. */
     struct buffer unapplied; /* the keys whose change at the last reload needs a restart */
     bool reload_failed;
+    struct daemon_installed *installed; /* NULL unless the host has generated files */
     struct http_tls https;
     struct tls_context *check_cas;     /* the CAs of check_ca_file; NULL until that is first set */
     struct handshake_queue handshakes; /* of HTTPS and the server port */

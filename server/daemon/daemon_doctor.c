@@ -14,6 +14,7 @@
 #include "server/base/wall.h"
 #include "server/cluster/backup/backup_status.h"
 #include "server/consensus/membership/consensus_surplus.h"
+#include "server/daemon/daemon_installed.h"
 #include "server/daemon/daemon_internal.h"
 #include "server/diagnostics/doctor/doctor.h"
 #include "server/net/activation.h"
@@ -307,16 +308,22 @@ static void doctor_inspect(void *context, struct doctor_findings *findings)
 
 static void doctor_measure(void *context)
 {
-    const struct daemon *daemon = context;
+    struct daemon *daemon = context;
 
     doubt_ask_for_doctor(daemon->doubt);
+    daemon_installed_measure(daemon);
 }
 
 static bool doctor_is_measuring(void *context)
 {
     const struct daemon *daemon = context;
 
-    return doubt_doctor_is_waiting(daemon->doubt);
+    return doubt_doctor_is_waiting(daemon->doubt) || daemon_installed_is_measuring(daemon);
+}
+
+static json_t *doctor_files(void *context)
+{
+    return daemon_installed_report(context);
 }
 
 /* Returns the settings that all servers should share. None of them is a secret. */
@@ -375,6 +382,7 @@ int daemon_start_doctor(struct daemon *daemon, struct errmsg *err)
     daemon->responder.measure = doctor_measure;
     daemon->responder.is_measuring = doctor_is_measuring;
     daemon->responder.inspect = doctor_inspect;
+    daemon->responder.files = doctor_files;
     daemon->responder.settings = doctor_settings;
     if (v1->consensus == NULL) {
         return 0;

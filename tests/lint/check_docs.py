@@ -367,6 +367,7 @@ FINDING_DETAILS = {
     "SETTING": "gossip-unverified patroni-config-rejected patroni-slow-standby-detection "
     "setting-differs",
     " SETTINGS": "restart-pending",
+    "FILE": "site-files-differ",
     "VERSION": "agent-versions",
     "VERSIONS": "server-versions",
     " WATCH": "watch-failed",

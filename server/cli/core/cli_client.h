@@ -90,8 +90,8 @@ void cli_disconnect(void);
 /* Leaves the kept connection to the parent. Call it after a fork, in a child that executes no other
  * program. The child keeps the loaded TLS files, and must end with _exit(). */
 void cli_leave_connection(void);
-/* Returns true if the options or the environment give the command an ACL token, or name a token
- * file that cannot be read. */
+/* Returns true if the options, the environment or a grant give the command an ACL token, or name a
+ * token file that cannot be read. */
 bool cli_has_token(const struct cli_call *call);
 /* Returns true if the command has no token, and would send the host's where that one suffices. */
 bool cli_uses_host_token(const struct cli_call *call);

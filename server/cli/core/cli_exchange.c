@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "kv/util/decimal.h"
+#include "kv/util/macros.h"
 #include "server/base/wall.h"
 #include "server/net/http/http_head.h"
 #include "server/net/http/http_response.h"
@@ -24,6 +25,8 @@ enum {
      * which would fail a request that cannot be repeated. A long-running command also reads
      * renewed certificates and resolves the address again. */
     EXCHANGE_FRESH_MS = 1000,
+    /* The time for a connection and its handshake, if the command has another address to try. */
+    EXCHANGE_CONNECT_S = 5,
 };
 
 struct exchange {
@@ -64,9 +67,12 @@ static void exchange_on_timer(uv_timer_t *timer)
 /* Restarts the request's inactivity timeout. It is called whenever the request makes progress. */
 static void exchange_moved(struct exchange *exchange)
 {
-    const uint64_t silence_s =
+    uint64_t silence_s =
         exchange->request->silence_s == 0 ? CLI_TIMEOUT_S : exchange->request->silence_s;
 
+    if (!exchange->connected && exchange->endpoint.address_count > 1) {
+        silence_s = min_u64(silence_s, EXCHANGE_CONNECT_S);
+    }
     (void)uv_timer_start(&exchange->timer, exchange_on_timer, silence_s * 1000, 0);
 }
 
@@ -444,6 +450,11 @@ static int exchange_open(const struct cli_endpoint *endpoint, struct errmsg *err
     exchange_current = exchange;
     if (endpoint->secure && tls_context_new(&options, &exchange->tls, err) != 0) {
         return -1;
+    }
+    if (endpoint->grant != NULL &&
+        tls_context_trust(exchange->tls, slice_from_text(endpoint->grant->ca), NULL) != 0) {
+        return errmsg_set(err, -1, "%.300s: ca is not a certificate. Copy the grant's file again",
+                          endpoint->grant->path);
     }
     exchange->fresh_until_ms = monotonic_now_ms() + EXCHANGE_FRESH_MS;
     return 0;

@@ -8,6 +8,7 @@
 #include <stdbool.h>
 
 #include "server/cli/core/cli_client.h"
+#include "server/cli/core/cli_grant.h"
 
 /* Endpoints are compared byte by byte, so zero one before filling it. */
 struct cli_endpoint {
@@ -23,6 +24,8 @@ struct cli_endpoint {
     bool own_authorities;
     char ca_file[PATH_MAX + 1], ca_directory[PATH_MAX + 1];
     char certificate_file[PATH_MAX + 1], key_file[PATH_MAX + 1];
+    const struct cli_grant *grant; /* the grant that has this address and the CAs, or NULL */
+    size_t address_count;          /* how many addresses the command has, including this one */
 };
 
 /* Prepares the next request, which goes to `endpoint`. It gets the connection of the last request

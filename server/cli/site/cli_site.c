@@ -525,10 +525,12 @@ static int run(const struct cli_call *call)
                    {"apply", site_apply},
                    {"create", create},
                    {"generate", generate},
+                   {"grant", site_grant},
                    {"reissue", site_reissue},
                    {"remove", site_remove},
                    {"revoke", site_revoke},
-                   {"rotate", rotate}};
+                   {"rotate", rotate},
+                   {"status", site_status}};
     const char *dir = cli_option(call, "dir");
     struct site site;
     size_t i = 0;
@@ -548,8 +550,9 @@ static int run(const struct cli_call *call)
 }
 
 /* clang-format off */
+#define DIR_OPTION {"dir", CLI_TEXT, "path", "Directory of the site. Default: site."}
 #define COMMON_OPTIONS \
-    {"dir", CLI_TEXT, "path", "Directory of the site. Default: site."}, \
+    DIR_OPTION, \
     {"dry-run", CLI_SWITCH, NULL, "Show what would change, and change nothing."}, \
     {"overwrite", CLI_SWITCH, NULL, "Replace generated files that were edited, and save copies of them."}
 #define ABOUT_CONNECTION \
@@ -614,6 +617,16 @@ static const struct cli_option generate_options[] = {
     {"restore", CLI_TEXT, "revision,...",
      "Revisions of another copy, which this directory replaces on purpose."},
     {0}};
+static const struct cli_option grant_options[] = {
+    DIR_OPTION,
+    {"expires-ttl", CLI_DURATION, NULL,
+     "Time after which the grant expires, such as 720h. Default: never."},
+    {"output", CLI_TEXT, "path", "File to create. Default: grant-NAME.hcl."},
+    {"revoke", CLI_SWITCH, NULL, "Revoke the grant of NAME, and write no file."},
+    {"write", CLI_SWITCH, NULL,
+     "Permit changes, including those that run commands on the database hosts."},
+    {0}};
+static const struct cli_option status_options[] = {DIR_OPTION, CLI_FORMAT, {0}};
 static const struct cli_option remove_options[] = {REVOKE_OPTIONS, {0}};
 static const struct cli_option revoke_options[] = {
     REVOKE_OPTIONS,
@@ -655,6 +668,15 @@ const struct cli_command cli_site_commands[] = {
      .options = generate_options,
      .local = true,
      .run = run},
+    {.name = "grant",
+     .synopsis = "Writes a file with which a person's commands reach the site",
+     .arguments = "[options] NAME",
+     .about = "The file has all servers' addresses, the CA and a personal token. It is read-only\n"
+              "without -write. See docs/reference/grants.md.\n" ABOUT_CONNECTION,
+     .examples = "site grant -expires-ttl=720h oncall\nsite grant -revoke oncall",
+     .options = grant_options,
+     .arguments_max = 1,
+     .run = run},
     {.name = "reissue",
      .synopsis = "Replaces the operator's or the monitoring token",
      .arguments = "[options] operator|monitoring",
@@ -690,6 +712,14 @@ const struct cli_command cli_site_commands[] = {
      .options = rotate_options,
      .local = true,
      .arguments_max = CLI_ARGUMENTS_ANY,
+     .run = run},
+    {.name = "status",
+     .synopsis = "Compares the site directory with the files in effect on the hosts",
+     .about = "The exit status is 0 only if all hosts agree. See "
+              "docs/reference/site-status.md.\n" ABOUT_CONNECTION,
+     .examples = "site status",
+     .options = status_options,
+     .report = true,
      .run = run},
     {0},
 };

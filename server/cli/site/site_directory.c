@@ -3,7 +3,6 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <openssl/sha.h>
 #include <stdlib.h>
 #include <sys/file.h>
 #include <sys/stat.h>
@@ -12,6 +11,7 @@
 #include "server/base/file.h"
 #include "server/base/text.h"
 #include "server/cli/site/site_internal.h"
+#include "server/config/config_generated.h"
 
 enum { SITE_FILE_BYTES_MAX = 16 * 1024 * 1024 }; /* maximum size of a file in a site directory */
 
@@ -34,14 +34,10 @@ bool site_has_file(struct site *site, const char *name)
 
 const char *site_checksum(struct site *site, const json_t *content)
 {
-    const struct slice bytes = json_slice(content);
-    unsigned char digest[SHA256_DIGEST_LENGTH] = {0};
     struct buffer text = {0};
 
-    text.failed = SHA256((const unsigned char *)bytes.data, bytes.size, digest) == NULL;
-    for (size_t i = 0; i < sizeof(digest); i++) {
-        buffer_printf(&text, "%02x", digest[i]);
-    }
+    buffer_append_text(&text, config_checksum(json_slice(content)).text);
+    text.failed |= text.size == 0;
     return json_string_value(site_keep_buffer(site, &text));
 }
 

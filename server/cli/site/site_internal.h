@@ -219,6 +219,24 @@ bool site_is_former_server(const struct site *site, const char *address);
  * that it may receive the management token. It tries -http-addr if that is given, and otherwise the
  * servers of the description. Does nothing if a server is already chosen. */
 bool site_choose_server(struct site *site);
+/* Sends a request with the command's token, or else to that server. Sets `*result` to the parsed
+ * response, or to NULL for status 404, unless `result` is NULL. The status `tolerated` counts as
+ * success. A dry run sends only the requests that have a result. */
+bool site_request(struct site *site, const char *method, const char *path, const char *body,
+                  int tolerated, json_t **result);
+/* Adds "host:port" of each server's HTTPS port to the list "list" in `out`. */
+void site_server_addresses(struct site *site, json_t *out);
+/* Returns the name that only the servers' certificates have, or NULL on failure. A site with
+ * another domain needs -tls-server-name. */
+const char *site_server_name(struct site *site);
+/* Returns the name of the CA's file, or of a host's copy if the original is kept elsewhere. */
+const char *site_ca_name(struct site *site);
+
+/* --- site_status.c and site_grant.c --- */
+
+/* These run the commands of the same names on a loaded site. They contact the cluster. */
+bool site_status(struct site *site);
+bool site_grant(struct site *site);
 
 /* --- site_revision.c --- */
 
@@ -227,6 +245,9 @@ bool site_revisions_check(struct site *site);
 /* Adds the revisions of -restore to the list, and then a new one if site->files are not those of
  * the latest. Fails if a revision of -installed is still missing. */
 bool site_revisions_update(struct site *site);
+/* Adds the hosts' files that site->files supersede to the list in site->secrets, and returns that
+ * list or NULL. It maps each checksum to the name of its file. */
+json_t *site_former_files(struct site *site);
 
 /* --- site_text.c --- */
 

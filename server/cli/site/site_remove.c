@@ -17,53 +17,9 @@ enum {
 
 /* --- requests --- */
 
-/* Sends a request, and sets `*result` to the parsed response unless `result` is NULL. The status
- * `tolerated` counts as success. A dry run sends only the requests that have a result. */
-static bool request(struct site *site, const char *method, const char *path, const char *body,
-                    int tolerated, json_t **result)
-{
-    struct cli_request sent = {
-        .method = method,
-        .path = path,
-        .body = slice_from_text(body),
-        .body_fd = -1,
-        .response_fd = -1,
-        .needs_management = true,
-    };
-    struct cli_response response = {0};
-    struct errmsg err;
-
-    if (result == NULL && cli_option_on(site->call, "dry-run")) {
-        return true;
-    }
-    if (!cli_has_token(site->call)) {
-        if (!site_choose_server(site)) {
-            return false;
-        }
-        sent.server = &site->server;
-    }
-    const int rc = cli_send(site->call, &sent, &response, &err);
-    const char *text = json_string_value(site_keep_buffer(site, &response.body));
-
-    if (rc != 0 && response.status == 0) {
-        return site_error(
-            site,
-            "%s %s has failed: %s. Check the address and repeat the command, or run it "
-            "with Ansible (docs/how-to/ansible.md)",
-            method, path, err.text);
-    }
-    if (rc != 0 && response.status != tolerated) {
-        return site_error(site, "%s %s has failed: %s", method, path, err.text);
-    }
-    if (result != NULL && (*result = site_keep(site, json_loads(text, 0, NULL))) == NULL) {
-        return site_error(site, "%s %s has returned no JSON: %s", method, path, text);
-    }
-    return true;
-}
-
 static bool fetch(struct site *site, const char *path, json_t **result)
 {
-    return request(site, "GET", path, "", 200, result);
+    return site_request(site, "GET", path, "", 200, result);
 }
 
 static bool is_online(const struct site *site)
@@ -115,7 +71,7 @@ static bool ids_revoke(struct site *site, json_t *ids, const char *care, bool op
         const char *path = site_format(site, "/v1/acl/token/%s?%s", site_item(order, "ids", i - 1),
                                        is_careful(site) ? care : "force");
 
-        if (!request(site, "DELETE", path, "", optional ? 404 : 200, NULL)) {
+        if (!site_request(site, "DELETE", path, "", optional ? 404 : 200, NULL)) {
             return false;
         }
     }
@@ -302,7 +258,7 @@ static bool peers_find(struct site *site, const char *name, json_t *peers)
     size_t i;
 
     /* The status is 429 if any server is unhealthy. */
-    if (!request(site, "GET", "/v1/operator/autopilot/health", "", 429, &health)) {
+    if (!site_request(site, "GET", "/v1/operator/autopilot/health", "", 429, &health)) {
         return false;
     }
     json_array_foreach(json_object_get(health, "Servers"), i, server)
@@ -324,7 +280,7 @@ static bool peers_check(struct site *site, const json_t *peers)
                                        json_get_text(json_array_get(peers, i), "ID"));
         json_t *health = NULL;
 
-        good = request(site, "GET", path, "", 429, &health);
+        good = site_request(site, "GET", path, "", 429, &health);
     }
     return good;
 }
@@ -351,9 +307,9 @@ static bool peers_remove(struct site *site, const json_t *peers)
             site_format(site, "/v1/operator/raft/peer?id=%s", json_get_text(peer, "ID"));
 
         if (json_is_true(json_object_get(peer, "Leader"))) {
-            good = request(site, "POST", "/v1/operator/raft/transfer-leader", "", 200, NULL);
+            good = site_request(site, "POST", "/v1/operator/raft/transfer-leader", "", 200, NULL);
         }
-        good = good && request(site, "DELETE", path, "", 200, NULL);
+        good = good && site_request(site, "DELETE", path, "", 200, NULL);
     }
     return good;
 }
@@ -371,10 +327,10 @@ static bool node_remove(struct site *site, const char *name)
 
         (void)sleep((unsigned)attempt);
         good = peers_find(site, name, peers) && peers_remove(site, peers) &&
-               request(site, "PUT", "/v1/catalog/deregister", node, 200, NULL);
+               site_request(site, "PUT", "/v1/catalog/deregister", node, 200, NULL);
     }
     /* The status is 500 if gossip does not know the host. */
-    return good && request(site, "PUT", leave, "", 500, NULL);
+    return good && site_request(site, "PUT", leave, "", 500, NULL);
 }
 
 static void description_remove(struct site *site, const char *name)

@@ -10,8 +10,10 @@
 #include "server/cli/site/site_internal.h"
 
 #define REVISIONS "revisions"
+#define FORMER_FILES "former_files"
 
 enum { NUMBER_DIGITS_MAX = 9, CHECKSUM_DIGITS = 12 };
+enum { FORMER_FILES_MAX = 20000 }; /* `site status` takes an older version for an edited one. */
 
 static bool is_revision(const char *text)
 {
@@ -116,8 +118,32 @@ static bool installed_check(struct site *site)
                       site_list_join(site, unknown, "values", ","));
 }
 
+json_t *site_former_files(struct site *site)
+{
+    json_t *checksum;
+    const char *name;
+
+    json_object_foreach(site->checksums, name, checksum)
+    {
+        const json_t *content = json_object_get(site->files, name);
+        const char *text = json_slice(checksum).data;
+
+        if (slice_starts_with(slice_from_text(name), SLICE_LITERAL("hosts/")) &&
+            (content == NULL || strcmp(site_checksum(site, content), text) != 0)) {
+            site_set(site_child(site->secrets, FORMER_FILES), text, strrchr(name, '/') + 1);
+        }
+    }
+    json_t *former = json_object_get(site->secrets, FORMER_FILES);
+
+    while (json_object_size(former) > FORMER_FILES_MAX) {
+        (void)json_object_del(former, json_object_iter_key(json_object_iter(former)));
+    }
+    return former;
+}
+
 bool site_revisions_update(struct site *site)
 {
+    (void)site_former_files(site);
     if (!restore_apply(site)) {
         return false;
     }

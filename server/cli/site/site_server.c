@@ -7,8 +7,7 @@
 
 enum { SERVER_PROBE_S = 10 }; /* How long a silent server delays the next one. */
 
-/* The operator may keep the original elsewhere, but each host's directory has a copy. */
-static const char *server_ca_file(struct site *site)
+const char *site_ca_name(struct site *site)
 {
     const char *name;
     json_t *host;
@@ -19,16 +18,14 @@ static const char *server_ca_file(struct site *site)
             const char *copy = site_format(site, "hosts/%s/ca.pem", name);
 
             if (site_has_file(site, copy)) {
-                return site_path(site, copy);
+                return copy;
             }
         }
     }
-    return site_path(site, "ca.pem");
+    return "ca.pem";
 }
 
-/* Returns the name that only the servers' certificates have, or NULL on failure. A site with
- * another domain needs -tls-server-name. */
-static const char *server_name(struct site *site)
+const char *site_server_name(struct site *site)
 {
     const char *prefix = site_format(site, "server.%s.", site_setting(site, "datacenter"));
     const char *given = cli_option_text(site->call, "tls-server-name");
@@ -47,8 +44,10 @@ static const char *server_name(struct site *site)
 /* Chooses the server at `address` if it has a leader. Otherwise adds the reason to `reasons`. */
 static bool server_try(struct site *site, const char *address, const char *name, json_t *reasons)
 {
-    const struct cli_server server = {
-        .address = address, .ca_file = server_ca_file(site), .name = name, .token = ""};
+    const struct cli_server server = {.address = address,
+                                      .ca_file = site_path(site, site_ca_name(site)),
+                                      .name = name,
+                                      .token = ""};
     const struct cli_request request = {.method = "GET",
                                         .path = "/v1/status/leader",
                                         .body_fd = -1,
@@ -73,24 +72,11 @@ static bool server_try(struct site *site, const char *address, const char *name,
     return true;
 }
 
-/* Adds "host:port" of each server to try to the list in `out`. A server that is being removed has
- * already left the description. */
-static bool server_addresses(struct site *site, json_t *out)
+void site_server_addresses(struct site *site, json_t *out)
 {
-    const char *given = cli_option_text(site->call, "http-addr"), *name;
+    const char *name;
     json_t *host;
 
-    if (given != NULL) {
-        if (slice_starts_with(slice_from_text(given), SLICE_LITERAL("https://"))) {
-            given += strlen("https://");
-        }
-        if (strstr(given, "://") != NULL) {
-            return site_error(site, "The management token goes only to a server's HTTPS port, "
-                                    "unless you name it with -token-file");
-        }
-        site_list_add(out, "list", given);
-        return true;
-    }
     json_object_foreach(site->hosts, name, host)
     {
         const char *ip = json_get_text(host, "address");
@@ -101,6 +87,29 @@ static bool server_addresses(struct site *site, json_t *out)
             site_list_add(out, "list", site_format(site, "%s:" SITE_HTTPS_PORT, ip));
         }
     }
+}
+
+/* Adds "host:port" of each server to try to the list in `out`. A server that is being removed has
+ * already left the description. */
+static bool server_addresses(struct site *site, json_t *out)
+{
+    const json_t *options = site_options(site);
+    const char *given;
+
+    if (cli_option_text(site->call, "http-addr") == NULL) {
+        site_server_addresses(site, out);
+        return true;
+    }
+    for (size_t i = 0; (given = site_item(options, "http-addr", i)) != NULL; i++) {
+        if (slice_starts_with(slice_from_text(given), SLICE_LITERAL("https://"))) {
+            given += strlen("https://");
+        }
+        if (strstr(given, "://") != NULL) {
+            return site_error(site, "The management token goes only to a server's HTTPS port, "
+                                    "unless you name it with -token-file");
+        }
+        site_list_add(out, "list", given);
+    }
     return true;
 }
 
@@ -110,7 +119,7 @@ bool site_choose_server(struct site *site)
         return true;
     }
     json_t *addresses = site_keep(site, json_object()), *reasons = site_keep(site, json_object());
-    const char *name = server_name(site), *address;
+    const char *name = site_server_name(site), *address;
 
     if (name == NULL || !server_addresses(site, addresses)) {
         return false;
@@ -126,4 +135,48 @@ bool site_choose_server(struct site *site)
     return site_error(
         site, "No server of this site is available over HTTPS. Run the command with Ansible "
               "(docs/how-to/ansible.md), or give it -token-file and the address of an agent");
+}
+
+bool site_request(struct site *site, const char *method, const char *path, const char *body,
+                  int tolerated, json_t **result)
+{
+    struct cli_request sent = {
+        .method = method,
+        .path = path,
+        .body = slice_from_text(body),
+        .body_fd = -1,
+        .response_fd = -1,
+        .needs_management = true,
+    };
+    struct cli_response response = {0};
+    struct errmsg err;
+
+    if (result == NULL && cli_option_on(site->call, "dry-run")) {
+        return true;
+    }
+    if (!cli_has_token(site->call)) {
+        if (!site_choose_server(site)) {
+            return false;
+        }
+        sent.server = &site->server;
+    }
+    const int rc = cli_send(site->call, &sent, &response, &err);
+    const char *text = json_string_value(site_keep_buffer(site, &response.body));
+
+    if (rc != 0 && response.status == 0) {
+        return site_error(
+            site,
+            "%s %s has failed: %s. Check the address and repeat the command, or run it "
+            "with Ansible (docs/how-to/ansible.md)",
+            method, path, err.text);
+    }
+    if (rc != 0 && response.status != tolerated) {
+        return site_error(site, "%s %s has failed: %s", method, path, err.text);
+    }
+    if (result != NULL && response.status == 404) {
+        *result = NULL;
+    } else if (result != NULL && (*result = site_keep(site, json_loads(text, 0, NULL))) == NULL) {
+        return site_error(site, "%s %s has returned no JSON: %s", method, path, text);
+    }
+    return true;
 }

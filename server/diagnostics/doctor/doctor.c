@@ -39,6 +39,7 @@ struct result {
     uint64_t settle_ms;
     size_t host_count, cluster_count;
     char *tokens;     /* doctor_round.tokens as JSON text, or NULL */
+    char *files;      /* from doctor_files_dump, or NULL */
     uint64_t time_ms; /* Unix time */
 };
 
@@ -202,6 +203,8 @@ static void round_conclude(struct doctor *doctor)
         doctor->full_ms = doctor->round_ms;
         free(doctor->running.tokens);
         doctor->running.tokens = json_dumps(round->tokens, JSON_COMPACT);
+        free(doctor->running.files);
+        doctor->running.files = doctor_files_dump(round);
         doctor->running.host_count = round->report_count;
         doctor->running.cluster_count = round->cluster_count;
     }
@@ -267,6 +270,7 @@ static void doctor_finish(struct doctor *doctor)
 
     doctor_findings_deinit(&doctor->last.findings);
     free(doctor->last.tokens);
+    free(doctor->last.files);
     doctor->last = doctor->running;
     doctor->last.time_ms = wall_now_ms();
     doctor->last_ms = uv_now(doctor->options.loop);
@@ -404,6 +408,11 @@ static void put_result(const struct doctor *doctor, const struct result *result,
         caller_may(caller, RESOURCE_ACL, SLICE_EMPTY, ACCESS_READ)) {
         json_member_json(out, "Tokens", result->tokens);
     }
+    /* Whoever also has the gossip key could test guesses of a password against these digests. */
+    if (result->files != NULL && !caller->unrestricted &&
+        caller_may(caller, RESOURCE_ACL, SLICE_EMPTY, ACCESS_WRITE)) {
+        json_member_json(out, "Files", result->files);
+    }
     doctor_put_findings(&result->findings, caller, out);
     buffer_append_char(out, '}');
 }
@@ -461,6 +470,8 @@ void doctor_free(struct doctor *doctor)
     doctor_findings_deinit(&doctor->last.findings);
     free(doctor->last.tokens);
     free(doctor->running.tokens);
+    free(doctor->last.files);
+    free(doctor->running.files);
     while ((waiter = TAILQ_FIRST(&doctor->waiters)) != NULL) {
         doctor_cancel(doctor, waiter);
         waiter->done(waiter, false);

@@ -161,6 +161,10 @@ static const struct kind {
                                 "The servers disagree on {Detail}.",
                                 "The behavior depends on which server leads or responds. Correct "
                                 "the configuration of {Nodes}."},
+    [DOCTOR_FILES_DIFFER] = {"site-files-differ", WARNING, 0,
+                             "The generated file {Detail} is different on {Nodes}.",
+                             "A rollout may be incomplete. Run `proconsul site status` to see "
+                             "which hosts are out of date, and install their files."},
     [DOCTOR_DATACENTER_UNREACHABLE] =
         {"datacenter-unreachable", WARNING, QUICK | PUBLIC | BRIEF,
          "Datacenter {Detail} is unreachable.",

@@ -322,6 +322,9 @@ bool doctor_hosts_take_report(struct doctor_round *round, const struct uuid *tic
     if (host->server && strcmp(host->version, PROCONSUL_VERSION) == 0) {
         host->settings = json_incref(settings);
     }
+    json_t *files = json_object_get(root, "Files");
+
+    host->files = json_is_object(files) ? json_incref(files) : json_object();
     host->done = true;
     round->report_count++;
     (void)json_object_set(round->tokens, host->name, host->token_ids);
@@ -408,12 +411,14 @@ void doctor_hosts_compare(struct doctor_round *round)
         }
         server_compare_settings(round, host);
     }
+    doctor_files_compare(round, usual);
 }
 
 void doctor_hosts_deinit(struct doctor_round *round)
 {
     for (size_t i = 0; i < round->host_count; i++) {
         json_decref(round->hosts[i].settings);
+        json_decref(round->hosts[i].files);
         json_decref(round->hosts[i].token_ids);
     }
     free(round->hosts);

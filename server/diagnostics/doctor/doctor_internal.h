@@ -25,6 +25,7 @@ struct doctor_host {
     char keyring[40];  /* a digest of the gossip keys */
     json_t *token_ids; /* the accessor IDs of the valid tokens that it has presented, or NULL */
     json_t *settings;  /* NULL unless a server has reported them */
+    json_t *files;     /* the digests of its generated files; NULL until it has reported */
 };
 
 struct doctor_round {
@@ -109,6 +110,12 @@ bool doctor_hosts_check_token(struct doctor_round *round, const struct uuid *tic
 bool doctor_hosts_take_report(struct doctor_round *round, const struct uuid *ticket,
                               struct slice report);
 void doctor_hosts_deinit(struct doctor_round *round);
+
+/* Compares the shared generated files of the hosts that have the keyring of `usual`, if any. */
+void doctor_files_compare(struct doctor_round *round, const struct doctor_host *usual);
+/* Returns a JSON object with the `files` of each host that has reported, or NULL. The caller frees
+ * the text. */
+char *doctor_files_dump(const struct doctor_round *round);
 
 /* Records that a part of the round was skipped because of the store error `rc`. */
 void doctor_store_failed(struct doctor_round *round, int rc);

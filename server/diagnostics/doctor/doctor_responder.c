@@ -299,13 +299,23 @@ static void put_keyring(struct buffer *out, const struct gossip_keyring *keyring
     json_put_base64(out, slice_from((const char *)sum, sizeof(sum)));
 }
 
+/* Appends `value` unless it is NULL or would leave too little room for the findings. Releases it.
+ */
+static void put_object(struct buffer *out, const char *name, json_t *value)
+{
+    char *text = json_dumps(value, JSON_COMPACT);
+
+    if (text != NULL && out->size + strlen(text) < DOCTOR_REPORT_BYTES_MAX * 3 / 4) {
+        json_member_json(out, name, text);
+    }
+    free(text);
+    json_decref(value);
+}
+
 /* Appends the report. A short one must fit into a datagram. */
 static void session_put_report(struct doctor_session *session, bool is_short, struct buffer *out)
 {
     const struct doctor_responder *responder = session->responder;
-    json_t *settings =
-        responder->config->server && !is_short ? responder->settings(responder->context) : NULL;
-    char *text = json_dumps(settings, JSON_COMPACT);
 
     responder->inspect(responder->context, &session->findings);
     session_check_staleness(session);
@@ -313,16 +323,17 @@ static void session_put_report(struct doctor_session *session, bool is_short, st
     json_member_text(out, "Version", PROCONSUL_VERSION);
     json_member_u64(out, "Time", wall_now_ms());
     put_keyring(out, gossip_keyring(pool_gossip(membership_pool(responder->membership))));
-    if (text != NULL) {
-        json_member_json(out, "Settings", text);
+    if (responder->config->server && !is_short) {
+        put_object(out, "Settings", responder->settings(responder->context));
+    }
+    if (!is_short) {
+        put_object(out, "Files", responder->files(responder->context));
     }
     json_member_open(out, "Findings", '[');
     doctor_put_reported(&session->findings, out,
                         (is_short ? GOSSIP_DIRECT_BYTES_MAX : DOCTOR_REPORT_BYTES_MAX) -
                             strlen("]}"));
     buffer_append_text(out, "]}");
-    free(text);
-    json_decref(settings);
 }
 
 static void session_on_reported(void *context, const struct upstream_response *response)

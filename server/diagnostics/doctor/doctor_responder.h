@@ -33,6 +33,8 @@ struct doctor_responder {
     bool (*is_measuring)(void *context);
     /* Adds the findings that this host has about itself, without a node. */
     void (*inspect)(void *context, struct doctor_findings *findings);
+    /* Returns an owned object with the digests of the generated files, or NULL. */
+    json_t *(*files)(void *context);
     /* On a server, returns an owned object with the settings that all servers should share. */
     json_t *(*settings)(void *context);
     LIST_HEAD(, doctor_session) sessions; /* at most one for each server */

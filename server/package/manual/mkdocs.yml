@@ -97,6 +97,8 @@ nav:
       - reference/patroni-status.md
       - reference/doctor.md
       - reference/site.md
+      - reference/site-status.md
+      - reference/grants.md
       - reference/cluster.md
       - reference/agent.md
       - reference/dns.md

@@ -13,6 +13,7 @@ from ansible.module_utils import (
     proconsul,
     proconsul_patroni,
     proconsul_pgbouncer,
+    proconsul_record,
     proconsul_resolver,
 )
 from ansible.module_utils.basic import AnsibleModule
@@ -117,6 +118,7 @@ def main():
         if "pgbouncer.ini" in files:
             proconsul_pgbouncer.set_up(system, files)
         if not module.check_mode:
+            proconsul_record.write(system, files)
             for scope, settings in sorted(patroni.items()):
                 checked.append(proconsul.wait(module, check_token, scope, settings))
             for name in files.get("primary-names", "").split():

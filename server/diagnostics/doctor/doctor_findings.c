@@ -170,6 +170,16 @@ static const struct kind {
          "Datacenter {Detail} is unreachable.",
          "Check its servers and the WAN link. If it is permanently lost, remove its servers with "
          "`proconsul force-leave -wan`. Its names then stop resolving."},
+    [DOCTOR_ACL_REPLICATION_STOPPED] =
+        {"acl-replication-stopped", WARNING, QUICK | PUBLIC | VARYING,
+         "ACL replication has stopped, because {Detail}.",
+         "Revoked tokens keep working in this datacenter, and new ones do not. Follow "
+         "docs/how-to/acl-replication.md#resume-replication."},
+    [DOCTOR_ACL_REPLICATION_FAILING] =
+        {"acl-replication-failing", WARNING, QUICK | PUBLIC | BRIEF | VARYING,
+         "ACL replication keeps failing: {Detail}.",
+         "Revoked tokens may keep working in this datacenter. Follow "
+         "docs/how-to/acl-replication.md#replication-fails."},
     [DOCTOR_HOST_CLONED] =
         {"host-cloned", WARNING, QUICK | REPORTED | VARYING,
          "Two hosts run with the name or node ID of {Nodes}, at {Detail}.",

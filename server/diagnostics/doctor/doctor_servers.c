@@ -5,6 +5,9 @@
 #include <string.h>
 
 #include "kv/util/units.h"
+#include "server/base/duration.h"
+#include "server/base/wall.h"
+#include "server/cluster/acl/acl_fetch.h"
 #include "server/cluster/forward/router.h"
 #include "server/config/config.h"
 #include "server/consensus/consensus.h"
@@ -227,6 +230,26 @@ static void check_datacenters(const struct router *router, struct doctor_finding
     }
 }
 
+static void check_acl_replication(const struct config *config, struct store_txn *txn,
+                                  struct doctor_findings *findings)
+{
+    /* A healthy round can be five minutes old, and an election in the primary datacenter fails one.
+     */
+    enum { FAILING_MS = 10 * 60 * MS_PER_S };
+
+    if (!acl_is_secondary(config)) {
+        return; /* A datacenter that has become the primary keeps its last status. */
+    }
+    const struct acl_replication_status status = acl_replication_status_get(txn);
+
+    if (status.state == ACL_REPLICATION_STOPPED) {
+        doctor_add(findings, DOCTOR_ACL_REPLICATION_STOPPED, site, "%s", status.error.text);
+    } else if (status.state == ACL_REPLICATION_FAILING &&
+               duration_since_ms(status.success_ms, wall_now_ms()) > FAILING_MS) {
+        doctor_add(findings, DOCTOR_ACL_REPLICATION_FAILING, site, "%s", status.error.text);
+    }
+}
+
 /* Before 0.8.0, and in Consul 1.8, a partial update set the other members to zero. */
 static void check_autopilot(const struct doctor_options *options, struct store_txn *txn,
                             struct doctor_findings *findings)
@@ -272,6 +295,7 @@ void doctor_check_servers(const struct doctor_options *options, struct store_txn
     check_bootstrap(options->membership, findings, count);
     check_autopilot(options, txn, findings);
     check_datacenters(options->router, findings);
+    check_acl_replication(options->config, txn, findings);
 }
 
 void doctor_check_certificates(const struct doctor_options *options,

@@ -634,6 +634,10 @@ static bool plan_apply(struct store_txn *txn, struct restore_plan *plan, uint64_
     const struct restore_site site = restore_site_read(txn);
     const struct restore_keeps keeps = restore_keeps(&site, options);
     const bool imports = origin->index > 0;
+    const bool compares = site.level >= FEATURE_LEVEL_1_4 && !keeps.acls;
+    const uint64_t acls = compares ? restore_history_acl_digest(txn) : 0;
+    const uint64_t last_index =
+        compares ? restore_history_acl_index(&(struct restore_history){0}, txn) : 0;
     struct agent_cas cas;
 
     if (imports) {
@@ -650,6 +654,10 @@ static bool plan_apply(struct store_txn *txn, struct restore_plan *plan, uint64_
         restore_keep_locks(txn, plan->keys);
     }
     state_replace(txn, plan, index, stamp, imports, keeps);
+    /* A secondary datacenter would blame the next change on this restore, and stop replicating. */
+    if (acls != 0 && acls == restore_history_acl_digest(txn)) {
+        restore_history_note_acls(txn, last_index, false);
+    }
     primary_rebuild(&(struct primary_write){.txn = txn, .index = index});
     claim_rebuild(&(struct primary_write){.txn = txn, .index = index});
     if (agent_cas_decode(origin->agent_cas, &cas)) {

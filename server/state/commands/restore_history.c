@@ -4,6 +4,7 @@
 
 #include <string.h>
 
+#include "kv/util/hash.h"
 #include "kv/util/macros.h"
 #include "server/state/tables/acl.h"
 #include "server/state/tables/journal.h"
@@ -45,6 +46,28 @@ void restore_history_mark(struct restore_history *history, struct store_txn *txn
             service->modify_index = 0;
         }
     }
+}
+
+uint64_t restore_history_acl_digest(struct store_txn *txn)
+{
+    static const enum acl_kind kinds[] = {ACL_POLICY, ACL_ROLE, ACL_TOKEN};
+    struct buffer bytes = {0};
+    struct acl_record record;
+    struct acl_scan scan;
+    uint64_t digest = 0;
+
+    for (size_t i = 0; i < ARRAY_COUNT(kinds); i++) {
+        acl_scan_begin(&scan, txn, kinds[i]);
+        while (acl_scan_next(&scan, &record)) {
+            record.create_index = record.modify_index = 0;
+            buffer_clear(&bytes);
+            acl_encode(&bytes, &record);
+            digest += record.local ? 0 : hash_slice(HASH_INITIAL, store_bytes(txn, &bytes));
+        }
+        acl_scan_end(&scan);
+    }
+    buffer_deinit(&bytes);
+    return digest;
 }
 
 uint64_t restore_history_acl_index(struct restore_history *history, struct store_txn *txn)

@@ -32,7 +32,10 @@ void restore_history_mark(struct restore_history *history, struct store_txn *txn
 /* Records whether the restore at `index` keeps the ACLs. The state machine calls it from
  * FEATURE_LEVEL_1_3 on, before it changes the journal. */
 void restore_history_note_acls(struct store_txn *txn, uint64_t index, bool kept);
-/* Returns the index of the last restore that replaced the ACLs, or at most 1 if none is known. */
+/* Returns a hash of the ACL records that other datacenters copy, or 0 if there are none. */
+uint64_t restore_history_acl_digest(struct store_txn *txn);
+/* Returns the index of the last restore that replaced the ACLs, or at most 1 if none is known. From
+ * FEATURE_LEVEL_1_4 on, a restore that leaves their digest as it was does not count. */
 uint64_t restore_history_acl_index(struct restore_history *history, struct store_txn *txn);
 /* Returns the index of the last restore, or at most 1 if none is known. Without the journal, only a
  * restore that replaced the ACLs is known, as each one on a new site does. */

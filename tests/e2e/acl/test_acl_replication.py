@@ -16,6 +16,7 @@ import pytest
 
 from harness import HTTP_PORT, PATIENT, blocks, wait_for
 from harness.acl import MASTER, grant, revoke, settings, status
+from harness.topics.doctor import finds
 from harness.topics.federation import Federation
 from harness.topics.monitoring import prometheus
 from harness.topics.wire import Caller, Refused, archive
@@ -418,16 +419,22 @@ def test_an_outage_does_not_affect_known_tokens_even_across_restarts(sites):
     )
 
 
-def test_replication_continues_after_a_restore_that_keeps_the_acls(sites):
+@pytest.mark.parametrize("replaces", [False, True], ids=["kept", "replaced by equal ones"])
+def test_replication_continues_after_a_restore_that_changes_no_acls(sites, replaces):
     """The secondaries learn of the restore and of a revocation in the same round."""
     token = grant(sites.primary, PATRONI)
     everywhere(sites, token, 200)
     sites.primary.cli("snapshot", "save", "earlier.snap", check=True)
+    sites.primary.call("PUT", "/v1/acl/token", {"Local": True})  # No secondary copies it.
     secondaries = [server for name in SECONDARIES for server in sites[name].live()]
     for server in secondaries:
         server.pause()
-    revoke(sites.primary, token)
-    restored = sites.primary.cli("snapshot", "restore", "earlier.snap")
+    if replaces:
+        restored = sites.primary.cli("snapshot", "restore", "-replace-acls", "earlier.snap")
+        revoke(sites.primary, token)
+    else:
+        revoke(sites.primary, token)
+        restored = sites.primary.cli("snapshot", "restore", "earlier.snap")
     for server in secondaries:
         server.resume()
     assert restored.returncode == 0, restored.stderr
@@ -447,11 +454,12 @@ def test_a_restored_primary_stops_replication_if_records_would_change(sites):
         everywhere(sites, token, 200)
         return token
 
+    def is_reported(agent):
+        done = agent.cli("status")
+        return done.returncode != 0 and "ACL replication has stopped" in done.stdout
+
     save_and_restore(lambda: None)
-    # The first round may have begun before the restore. Until a later one has ended, a secondary
-    # cannot tell a new record from one that the restore has brought back.
-    for _ in range(2):
-        finish_a_round(sites)
+    finish_a_round(sites)
     assert all(report(agent)["Running"] for agent in sites.agents)
 
     token = save_and_restore(new_token)
@@ -460,6 +468,8 @@ def test_a_restored_primary_stops_replication_if_records_would_change(sites):
         wait_for("the stop", lambda agent=agent: not report(agent)["Running"], PROMPTLY)
         assert "gone back to an earlier state" in report(agent)["LastErrorMessage"]
         assert (writes(agent, token), writes(agent, later)) == (200, 403)
+        wait_for("the warning", lambda agent=agent: is_reported(agent), 60)
+    finds(sites["dc3"].servers[0], "acl-replication-stopped", 90, exactly=False)
     assert " remove 2 " in sites.agents[0].cli("acl", "replication", "resume", "-dry-run").stdout
     for agent in sites.agents:
         assert agent.cli("acl", "replication", "resume").returncode == 0
@@ -467,6 +477,22 @@ def test_a_restored_primary_stops_replication_if_records_would_change(sites):
     everywhere(sites, later, 200)
     for agent in sites.agents:
         wait_for("replication", lambda agent=agent: report(agent)["Running"], PROMPTLY)
+        wait_for("the warning's end", lambda agent=agent: not is_reported(agent), 60)
+
+
+def test_a_secondary_that_has_never_replicated_is_reported():
+    each = {
+        "dc1": settings({"initial_management": MASTER, "agent": MASTER}),
+        "dc2": settings({"agent": MASTER, "replication": REPLICATION}),
+    }
+    federation = Federation({"dc1": 1, "dc2": 1}, {"primary_datacenter": "dc1"}, each)
+    for site in federation.datacenters.values():
+        site.token = MASTER
+    with federation:
+        server = federation["dc2"].servers[0]
+        wait_for("the warning", lambda: "keeps failing" in server.cli("status").stdout, 120)
+        create_replication_tokens(federation["dc1"].servers[0])
+        server.cli("status", "-timeout=100s", check=True)
 
 
 def test_a_rebuilt_primary_stops_replication_until_it_is_resumed(sites, tmp_path):

@@ -1,11 +1,9 @@
 /* Applies Patroni's rules to what the servers know about a cluster. The first part decides whether
- * each replica follows the leader. The second counts the standbys that commits wait for. The third
- * runs the leader race as if the leader had died. Functions that comments name are in Patroni's
- * ha.py. */
-
-#include "server/diagnostics/patroni/patroni_predict.h"
+ * each replica follows the leader. The second counts the standbys that commits wait for.
+ * patroni_race.c then runs the leader race. Functions that comments name are in Patroni's ha.py. */
 
 #include "server/base/cidr.h"
+#include "server/diagnostics/patroni/patroni_model.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 #include "server/state/patroni/patroni.h"
 
@@ -17,62 +15,6 @@ enum {
     RENEWAL_SLACK_MS = 2000,
     RENEWAL_POLL_MS = 1000, /* Renewals do not notify the index. */
 };
-
-struct member {
-    const struct patroni_member_facts *report;
-    const struct patroni_report *key;
-    struct slice name;
-    uint64_t position;            /* its WAL position in a leader race, or 0 if that is unknown */
-    enum patroni_outcome follows; /* whether it receives the leader's WAL */
-    struct patroni_replication replication; /* It is zero for the leader. */
-    bool running;                           /* It runs as a replica, and its REST API responds. */
-    bool silent;                            /* Its key says that it runs, but no check does. */
-    bool synchronous;                       /* The key "sync" lists it. */
-    bool blocked;                           /* It has received WAL that it does not replay. */
-    bool unclear; /* Its role, its state or one of its priorities is unknown. */
-    bool nofailover, watchdog_failed, old_timeline, lagging;
-};
-
-struct model {
-    const struct patroni_facts *facts;
-    const struct patroni_config *config;
-    struct prediction *out;
-    struct member leader; /* If there is none, its `report` is NULL and its `key` is zero. */
-    struct member *replicas, *end;
-    enum patroni_sync_mode mode;
-    bool sync_active; /* The key "sync" restricts the leader race. */
-    bool standby_cluster, check_timeline, paused;
-    bool unclear_modes; /* A setting that decides who is waited for, or promoted, is unclear. */
-    struct patroni_parameters parameters; /* those of the primary */
-    bool requested, scheduled; /* whether the key "failover" has a request, and a time for it */
-    struct slice standbys, standby_names, candidate;
-    int64_t quorum, lag_bytes_max;
-    uint64_t position; /* the leader's position in the key "status" */
-    uint64_t cycle_ms; /* A member reports a change within this time. */
-    struct patroni_source source;
-};
-
-static void note(const struct model *model, enum predict_reason reason, const struct member *member)
-{
-    if (!model->out->applies[reason]) {
-        model->out->applies[reason] = true;
-        model->out->member[reason] = member != NULL ? member->name : SLICE_EMPTY;
-    }
-}
-
-/* Returns true if less than `span_ms` has passed since `since_ms`, which is 0 for never. The
- * prediction then expires at the end of that span. */
-static bool is_recent(const struct model *model, uint64_t since_ms, uint64_t span_ms)
-{
-    return since_ms != 0 &&
-           !patroni_is_over(since_ms + span_ms, model->facts->now_ms, &model->out->expires_ms);
-}
-
-/* Returns true if a state that began at `since_ms`, which is 0 for none, is no longer brief. */
-static bool is_lasting(const struct model *model, uint64_t since_ms)
-{
-    return since_ms != 0 && !is_recent(model, since_ms, PATRONI_LASTING_MS);
-}
 
 /* Makes the prediction expire soon, because the renewal of a session would change it. */
 static void expect_renewal(const struct model *model)
@@ -202,16 +144,6 @@ static enum patroni_outcome replica_follows(const struct model *model, const str
         return PATRONI_MAYBE;
     }
     return PATRONI_NO;
-}
-
-static const struct member *replica_find(const struct model *model, struct slice name)
-{
-    for (const struct member *replica = model->replicas; replica < model->end; replica++) {
-        if (slice_equal_nocase(replica->name, name)) {
-            return replica;
-        }
-    }
-    return NULL;
 }
 
 /* Returns the name of the member nearest to the leader whose fault keeps WAL from a replica in a
@@ -352,6 +284,24 @@ static bool replica_is_stalled(const struct model *model, const struct member *r
     return false;
 }
 
+/* Returns true if Patroni 5 could make the replica a synchronous standby (current_state in
+ * postgresql/sync.py). */
+static bool replica_is_eligible(const struct model *model, const struct member *replica)
+{
+    const struct slice site = replica->key->site_json, home = model->leader.key->site_json;
+
+    if (replica->key->state != PATRONI_PG_RUNNING || replica->key->nosync == TRISTATE_YES) {
+        return false;
+    }
+    if (home.size == 0) {
+        return true;
+    }
+    if (slice_equal(site, home)) {
+        return !model->config->sync_remote_only;
+    }
+    return !model->config->sync_local_only && (site.size > 0 || !model->config->sync_remote_only);
+}
+
 static enum patroni_outcome replica_acknowledges(const struct model *model,
                                                  const struct member *replica)
 {
@@ -360,11 +310,16 @@ static enum patroni_outcome replica_acknowledges(const struct model *model,
     if (replica->follows == PATRONI_MAYBE || replica->unclear) {
         return PATRONI_UNKNOWN;
     }
-    /* In strict mode, Patroni's releases fall back on "*", which includes a nosync replica. Its
-     * main branch does not since commit 1b5cdc88, and only the leader's check tells the two apart.
-     */
-    if (replica->key->nosync == TRISTATE_YES && replica->running &&
-        model->mode != PATRONI_SYNC_OFF && model->leader.key->version >= PATRONI_VERSION(4, 1, 3)) {
+    /* If strict mode finds no standby, Patroni 5 keeps the last ones, or names a placeholder that
+     * matches none. Earlier releases name "*", which includes a nosync replica. Builds from between
+     * the two report 4.1.3 or later, and only the leader's check tells them apart. */
+    if (model->mode != PATRONI_SYNC_OFF && runs_patroni_5(&model->leader)) {
+        if (!replica->synchronous && !replica_is_eligible(model, replica)) {
+            return PATRONI_NO;
+        }
+    } else if (replica->key->nosync == TRISTATE_YES && replica->running &&
+               model->mode != PATRONI_SYNC_OFF &&
+               model->leader.key->version >= PATRONI_VERSION(4, 1, 3)) {
         if (replica->replication.sync_state == PATRONI_SENDER_ASYNC) {
             return PATRONI_NO;
         }
@@ -505,217 +460,6 @@ static void predict_commits(const struct model *model)
     }
 }
 
-/* --- the leader race --- */
-
-/* Returns true if the other members take this one into account (failover_limitation). */
-static bool competes(const struct member *replica)
-{
-    return replica != NULL && replica->running && !replica->nofailover && !replica->watchdog_failed;
-}
-
-/* Compares a replica with the others (_is_healthiest_node). */
-static enum predict_reason race_compare(const struct model *model, const struct member *replica,
-                                        bool requested)
-{
-    const bool by_quorum = model->sync_active && model->mode == PATRONI_SYNC_QUORUM;
-    int64_t votes = replica->synchronous ? 0 : -1;
-
-    if (!requested && replica->lagging) {
-        return PREDICT_LAGGING;
-    }
-    if (model->check_timeline && replica->old_timeline) {
-        return PREDICT_OLD_TIMELINE;
-    }
-    for (const struct member *other = model->replicas; other < model->end; other++) {
-        const bool voter = by_quorum && other->synchronous;
-
-        if (other == replica || !competes(other) ||
-            (!requested && model->sync_active && !other->synchronous)) {
-            continue;
-        }
-        if (other->position > replica->position ||
-            (other->position == replica->position &&
-             other->key->priority > replica->key->priority && (!model->sync_active || voter))) {
-            return PREDICT_OUTRANKED;
-        }
-        votes += voter;
-    }
-    if (by_quorum && votes < model->quorum) {
-        return PREDICT_NO_QUORUM;
-    }
-    if (!requested && model->lag_bytes_max < 0 && replica->position <= model->position) {
-        return PREDICT_NEGATIVE_LAG_LIMIT;
-    }
-    return PREDICT_CANDIDATE;
-}
-
-/* Returns PREDICT_CANDIDATE if the replica would try to take the free lock, and otherwise why it
- * would not (is_healthiest_node and manual_failover_process_no_leader). */
-static enum predict_reason race_enter(const struct model *model, const struct member *replica,
-                                      bool requested)
-{
-    const struct member *candidate = requested ? replica_find(model, model->candidate) : NULL;
-    const bool switchover = requested && model->facts->failover.switchover;
-
-    if (replica->key->text.size == 0) {
-        return PREDICT_NO_REPLICA;
-    }
-    if (replica->unclear) {
-        return PREDICT_UNCLEAR_MEMBER;
-    }
-    if (replica->nofailover) {
-        return PREDICT_NOFAILOVER;
-    }
-    if (!replica->running && !replica->silent) {
-        return PREDICT_REPLICA_DOWN;
-    }
-    if (model->unclear_modes) {
-        return PREDICT_UNCLEAR_SETTING;
-    }
-    /* The result also depends on every rival. */
-    for (const struct member *other = model->replicas; other < model->end; other++) {
-        if (other->unclear) {
-            return PREDICT_UNCLEAR_MEMBER;
-        }
-    }
-    if (model->sync_active && !replica->synchronous &&
-        (switchover || (model->mode == PATRONI_SYNC_ON && replica != candidate))) {
-        return PREDICT_NOT_SYNCHRONOUS;
-    }
-    if (replica->silent) {
-        return PREDICT_REPLICA_SILENT;
-    }
-    if (replica == candidate) {
-        return PREDICT_CANDIDATE;
-    }
-    if (competes(candidate)) {
-        return PREDICT_SWITCHOVER_BLOCKS;
-    }
-    if (!requested && replica->watchdog_failed) {
-        return PREDICT_WATCHDOG;
-    }
-    return race_compare(model, replica, requested);
-}
-
-/* Notes what the promotion of `winner` would lose. */
-static void predict_loss(const struct model *model, const struct member *winner)
-{
-    const bool unchecked = model->scheduled && slice_equal(winner->name, model->candidate) &&
-                           (model->quorum > 0 || !winner->synchronous);
-
-    if (model->sync_active && unchecked) {
-        note(model, PREDICT_SWITCHOVER_IGNORES_SYNC, winner);
-    }
-    if (winner->old_timeline && winner->key->timeline > 0) {
-        note(model, PREDICT_DIVERGED, winner);
-    } else if (model->sync_active && !model->parameters.local_commit && !unchecked) {
-        note(model, PREDICT_SYNCHRONOUS, winner);
-    } else if (winner->lagging) {
-        note(model, PREDICT_SWITCHOVER_IGNORES_LAG, winner);
-    } else if (winner->follows == PATRONI_NO && winner->position < model->position) {
-        note(model, PREDICT_CANDIDATE_BEHIND, winner);
-    } else {
-        note(model, PREDICT_ASYNCHRONOUS, winner);
-    }
-}
-
-/* Returns true if the request in the key "failover" decides the race. It lets a member without its
- * watchdog take the lock. That member deletes the request and steps down, and a normal race
- * follows.
- */
-static bool race_follows_request(const struct model *model)
-{
-    bool deleted = false;
-
-    for (const struct member *one = model->replicas; model->requested && one < model->end; one++) {
-        if (race_enter(model, one, true) == PREDICT_CANDIDATE) {
-            if (!one->watchdog_failed) {
-                return true;
-            }
-            deleted = true;
-        }
-    }
-    return model->requested && !deleted;
-}
-
-/* Notes that the promotion of `winner` would wait for its replay. A delay on purpose looks the
- * same, but a promotion ends it. Only a conflict that may never end is therefore a problem. */
-static void predict_delay(const struct model *model, const struct member *winner)
-{
-    const struct patroni_member_history past =
-        patroni_history_of(model->facts->history, winner->name);
-    const struct patroni_parameters parameters =
-        patroni_config_parameters(model->config, PATRONI_ROLE_REPLICA, winner->key->version);
-
-    note(model, PREDICT_CANDIDATE_REPLAYING, winner);
-    if (parameters.endless_delay && !parameters.apply_delay &&
-        is_lasting(model, past.waiting.seen_ms)) {
-        note(model, PREDICT_REPLAY_BLOCKED, winner);
-    }
-}
-
-/* Returns true if a replica with this result of race_enter may or may not win. */
-static bool may_win(enum predict_reason reason)
-{
-    return reason == PREDICT_REPLICA_SILENT || reason == PREDICT_NEGATIVE_LAG_LIMIT;
-}
-
-static void predict_failover(const struct model *model)
-{
-    const bool requested = race_follows_request(model);
-    enum predict_reason obstacle = PREDICT_NO_REPLICA;
-    const struct member *closest = NULL; /* the replica that comes closest to winning */
-    const struct member *gone = NULL;    /* a member of which only the instance is left */
-
-    for (const struct member *replica = model->replicas; replica < model->end; replica++) {
-        const enum predict_reason reason = race_enter(model, replica, requested);
-
-        if (replica->follows == PATRONI_MAYBE) {
-            note(model, PREDICT_CONNECTING, replica);
-        }
-        if (reason == PREDICT_UNCLEAR_SETTING || reason == PREDICT_UNCLEAR_MEMBER) {
-            return; /* That reason has been noted, and no replica is a candidate. */
-        }
-        if (reason < obstacle) {
-            obstacle = reason;
-            closest = replica;
-        }
-        if (reason == PREDICT_NO_REPLICA) {
-            gone = replica;
-        } else if (may_win(reason)) {
-            predict_loss(model, replica);
-        } else if (reason == PREDICT_CANDIDATE && !replica->watchdog_failed) {
-            note(model, PREDICT_CANDIDATE, replica);
-            model->out->could_win[replica->report - model->facts->reports] = !model->paused;
-            predict_loss(model, replica);
-            if (replica->blocked) {
-                predict_delay(model, replica);
-            }
-            if (replica->follows == PATRONI_UNKNOWN || model->position == 0 ||
-                model->config->text.size == 0) {
-                note(model, PREDICT_UNREPORTED, replica);
-            }
-        }
-    }
-    const bool blocked = !model->out->applies[PREDICT_CANDIDATE];
-
-    if (blocked && closest == NULL && !model->facts->replicated) {
-        const bool reported = model->leader.key->text.size > 0;
-
-        note(model, reported ? PREDICT_SINGLE_MEMBER : PREDICT_UNREPORTED, NULL);
-    } else if (blocked && obstacle == PREDICT_NOFAILOVER && gone != NULL) {
-        note(model, PREDICT_REPLICA_DOWN, gone);
-    } else if (blocked) {
-        note(model, obstacle, closest);
-    }
-    if (model->paused) {
-        note(model, PREDICT_PAUSED, NULL);
-    }
-    if (model->paused || (blocked && !may_win(obstacle))) {
-        note(model, PREDICT_NO_FAILOVER, NULL);
-    }
-}
-
 /* --- the whole cluster --- */
 
 static void predict_warnings(const struct model *model)
@@ -794,6 +538,9 @@ static void model_read_members(struct model *model)
         if (member.unclear) {
             note(model, PREDICT_UNCLEAR_MEMBER, &member);
         }
+        if (member.key->version >= PATRONI_VERSION(6, 0, 0)) {
+            note(model, PREDICT_NEWER_RELEASE, &member);
+        }
         if (member.report->token_expires) {
             note(model, PREDICT_TOKEN_EXPIRING, &member);
         }
@@ -841,7 +588,8 @@ static void model_read_settings(struct model *model)
     model->check_timeline = config->check_timeline == TRISTATE_YES && !model->standby_cluster;
     model->lag_bytes_max = config->text.size > 0 ? config->lag_bytes_max : INT64_MAX;
     model->position = facts->status.position;
-    model->requested = model->candidate.size > 0 || facts->failover.switchover;
+    model->requested = model->candidate.size > 0 || facts->failover.switchover ||
+                       facts->failover.site_json.size > 0;
     model->scheduled = facts->failover.scheduled_at.size > 0;
 }
 
@@ -886,7 +634,7 @@ void patroni_predict(const struct patroni_facts *facts, struct prediction *out)
             }
         }
         predict_commits(&model);
-        predict_failover(&model);
+        patroni_race(&model);
         predict_warnings(&model);
     }
     buffer_deinit(&standbys);

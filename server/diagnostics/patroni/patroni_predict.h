@@ -30,8 +30,8 @@ struct prediction {
 
 /* Computes `*out`, which borrows from `facts` and depends on nothing else. Adds what it observes to
  * facts->history. Accepts any bytes, and cannot fail. The rules are those of patroni/ha.py in
- * versions 3.0.2 and 4.0.7. An unclear value (patroni_config.h) leaves only the reasons that do not
- * depend on it, and no answer that all is well. */
+ * versions 3.0.2, 4.0.7 and 5.0.0. An unclear value (patroni_config.h) leaves only the reasons that
+ * do not depend on it, and no answer that all is well. */
 void patroni_predict(const struct patroni_facts *facts, struct prediction *out);
 
 #endif

@@ -112,6 +112,8 @@ REASON(NO_REPLICA, "no-replica", FAILS_OVER, NO, NO_REPLICA, "No replica has a m
 REASON(CONNECTING, "connecting", FAILOVER, UNKNOWN, UNCLEAR,
        "{Subject} has not yet reported that it follows {Holder}.", "Wait a few seconds.")
 REASON(UNREPORTED, "unreported", FAILOVER, UNKNOWN, NONE, "Patroni has not reported enough.", "")
+REASON(NEWER_RELEASE, "newer-release", FAILOVER, UNKNOWN, NONE,
+       "{Subject} runs a release of Patroni whose leader race Proconsul does not know.", "")
 REASON(CANDIDATE_REPLAYING, "candidate-replaying", FAILS_OVER, YES, NONE,
        "{Subject} could take over, but would first have to replay the WAL that is waiting there.",
        "")

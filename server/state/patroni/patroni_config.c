@@ -39,6 +39,7 @@ enum setting {
     FAILSAFE,
     SYNC_MODE,
     STRICT,
+    CROSS_SITE,
     STANDBY_CLUSTER,
     SLOTS,
     POSTGRESQL,
@@ -60,6 +61,7 @@ static const char *const names[SETTINGS] = {
     [RETRY_TIMEOUT] = "retry_timeout",
     [PAUSE] = "pause",
     [FAILSAFE] = "failsafe_mode",
+    [CROSS_SITE] = "synchronous_cross_site",
     [SYNC_MODE] = "synchronous_mode",
     [STRICT] = "synchronous_mode_strict",
     [STANDBY_CLUSTER] = "standby_cluster",
@@ -112,6 +114,8 @@ static void read_modes(struct patroni_config *config, const struct slice *values
     config->lag_bytes_max =
         read_number(values, MAXIMUM_LAG, LAG_BYTES_DEFAULT, &config->unclear_mode);
     config->sync_count = read_number(values, SYNC_COUNT, 1, &config->unclear_mode);
+    config->sync_local_only = patroni_json_is(values[CROSS_SITE], "local_only");
+    config->sync_remote_only = patroni_json_is(values[CROSS_SITE], "remote_only");
     config->has_slots = patroni_json_is_true(values[SLOTS]);
 }
 

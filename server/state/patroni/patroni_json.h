@@ -79,7 +79,13 @@ double patroni_json_milliseconds(struct slice value);
 bool patroni_json_is_set(struct slice value);
 /* Returns what Python's bool() makes of `value`. The string "false" is true. */
 bool patroni_json_is_true(struct slice value);
-/* The same for old feature levels. It takes null and unusual spellings of zero for true. */
+/* Returns `value` if Python's bool() makes it true, and otherwise an empty slice. */
+static inline struct slice patroni_json_or_empty(struct slice value)
+{
+    return patroni_json_is_true(value) ? value : SLICE_EMPTY;
+}
+/* Like patroni_json_is_true, for old feature levels. It takes null and unusual spellings of zero
+ * for true. */
 bool patroni_json_truthy(struct slice value);
 /* Returns what Patroni's parse_bool makes of `value`. A missing value and null are off. */
 enum tristate patroni_json_switch(struct slice value);

@@ -31,14 +31,15 @@ struct patroni_sync patroni_sync_parse(struct slice text)
 
 struct patroni_status patroni_status_parse(struct slice text)
 {
-    enum { OPTIME, SLOTS, FIELDS };
-    static const char *const names[FIELDS] = {"optime", "slots"};
+    enum { OPTIME, SLOTS, SITE, FIELDS };
+    static const char *const names[FIELDS] = {"optime", "slots", "current_site"};
     struct slice values[FIELDS];
     const bool valid = patroni_json_read(text, names, values, FIELDS);
 
     return (struct patroni_status){.malformed = !valid,
                                    .position = patroni_json_number(values[OPTIME]),
-                                   .slots = values[SLOTS]};
+                                   .slots = values[SLOTS],
+                                   .site_json = patroni_json_or_empty(values[SITE])};
 }
 
 /* The slot's name follows slot_name_from_member_name. */
@@ -65,8 +66,8 @@ uint64_t patroni_status_slot(const struct patroni_status *status, struct slice m
 
 struct patroni_failover patroni_failover_parse(struct slice text)
 {
-    enum { LEADER, CANDIDATE, SCHEDULED_AT, FIELDS };
-    static const char *const names[FIELDS] = {"leader", "member", "scheduled_at"};
+    enum { LEADER, CANDIDATE, SITE, SCHEDULED_AT, FIELDS };
+    static const char *const names[FIELDS] = {"leader", "member", "site", "scheduled_at"};
     struct slice values[FIELDS];
     const bool valid = patroni_json_read(text, names, values, FIELDS);
 
@@ -75,5 +76,6 @@ struct patroni_failover patroni_failover_parse(struct slice text)
                                                   !is_optional_string(values[SCHEDULED_AT]),
                                      .switchover = patroni_json_is_true(values[LEADER]),
                                      .candidate_escaped = patroni_json_escaped(values[CANDIDATE]),
+                                     .site_json = patroni_json_or_empty(values[SITE]),
                                      .scheduled_at = patroni_json_escaped(values[SCHEDULED_AT])};
 }

@@ -20,6 +20,7 @@ struct patroni_status {
     bool malformed;
     uint64_t position;  /* The leader's WAL position, or 0. It survives a cut after this field. */
     struct slice slots; /* for patroni_status_slot */
+    struct slice site_json; /* the leader's site, as in struct patroni_report */
 };
 struct patroni_status patroni_status_parse(struct slice text);
 /* Returns the position of the replication slot of `member`, whose name is ASCII, or 0. */
@@ -29,6 +30,7 @@ struct patroni_failover {
     bool malformed;
     bool switchover; /* It names the leader that is to step down. */
     struct slice candidate_escaped;
+    struct slice site_json;    /* the site that it asks for, as in struct patroni_report */
     struct slice scheduled_at; /* a time as in RFC 3339, or empty */
 };
 struct patroni_failover patroni_failover_parse(struct slice text);

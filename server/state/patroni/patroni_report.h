@@ -63,6 +63,7 @@ struct patroni_report {
     uint64_t version; /* a PATRONI_VERSION */
     uint64_t position;
     struct slice api_url, conn_url_escaped;
+    struct slice site_json; /* since Patroni 5; only to be compared */
 
     /* Only a response has these. */
     uint64_t write_position;  /* It is set only once PostgreSQL has left recovery. */

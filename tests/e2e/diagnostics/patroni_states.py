@@ -5,7 +5,8 @@
 prints a record of the state of each seed, and reports each wrong prediction or severity. Two of
 five states are healthy, and one of ten loses its quorum. It runs the installed Patroni, or the one
 in PYTHONPATH. test_prediction.py replays the records in patroni_states.jsonl, which cannot include
-states that are busy, lose their quorum or pause a replay. SCENES has states that no seed gives."""
+states that are busy, lose their quorum or pause a replay. SCENES has states that no seed gives.
+SCENES_5 and the seeds from FIRST_SEED_5 on use features of Patroni 5."""
 import base64
 import concurrent.futures
 import contextlib
@@ -35,6 +36,7 @@ QUIET_S = 10  # longer than any period for which the servers wait with a loop_wa
 COMMIT_S = 8  # A commit that takes longer counts as waiting.
 CRITICAL_S = 40  # An outage is critical after 15 s, and takes some seconds to show.
 RACES = 4  # A member that has lost this many leader races in a row counts as unable to win.
+FIRST_SEED_5 = 2001
 # These fields take much space in a record, and the prediction does not use them.
 OMITTED = re.compile(
     r'"(postmaster_start_time|replayed_timestamp|dcs_last_seen|database_system_identifier|api_url'
@@ -89,6 +91,36 @@ SCENES = {
     "demoted": scene("asynchronous", {"change": "demote"}, pg2={}),
     "demoted-in-a-pause": scene("asynchronous", {"change": "demote", "pause": True}, pg2={}),
     "promoted": scene("synchronous", {"change": "promote", "standby": "connected"}, pg2={}),
+}
+NEAR, FAR = {"site": "near"}, {"site": "far"}
+FIRST = {"tags": {"failover_priority": 2}}
+
+
+def at_sites(mode, choices=(), **config):
+    """Returns the choices for a scene whose primary is at the site `near`."""
+    return NEAR | {"config": MODES[mode] | config} | dict(choices)
+
+
+SCENES_5 = {
+    "placeholder": scene("strict", pg2={"tags": {"nosync": True}}),
+    "diverged-ahead": scene(
+        "asynchronous", {"config": {"check_timeline": True}}, pg2={}, pg3={"fault": "diverged"}
+    ),
+    "near-wins": scene("asynchronous", NEAR | {"winner": "pg3"}, pg2=FAR | FIRST, pg3=NEAR),
+    "first-standby-wins": scene(
+        "synchronous",
+        at_sites("synchronous", {"winner": "pg3"}, synchronous_node_count=2),
+        pg2=FAR,
+        pg3=FAR | FIRST,
+    ),
+    "no-remote-standby": scene(
+        "strict", at_sites("strict", synchronous_cross_site="remote_only"), pg2=NEAR
+    ),
+    "own-parameters": scene(
+        "synchronous",
+        {"parameters": {"default_transaction_read_only": "on"}, "section": "parameters_primary"},
+        pg2={},
+    ),
 }
 
 # Creates the data directories "current" on timeline 2, and "diverged" with more WAL on timeline 1.
@@ -375,6 +407,13 @@ def draw(seed):
         name: sometimes(tags=(0.25, *TAGS), watchdog=(0.1, True), fault=(0.5, *FAULTS, "diverged"))
         for name in names
     }
+    if seed >= FIRST_SEED_5:
+        plan |= sometimes(site=(0.8, "near"), section=(0.5, "parameters_primary"))
+        plan["config"] |= sometimes(
+            synchronous_cross_site=(0.7, "local_only", "remote_only", "prefer_remote", "balanced")
+        )
+        for replica in plan["replicas"].values():
+            replica |= sometimes(site=(0.8, "near", "far"))
     return plan
 
 
@@ -413,7 +452,11 @@ def build(cluster, plan):
     """Brings the cluster into the planned state. Returns the rows that it has acknowledged."""
     faults = {name: replica.get("fault") for name, replica in plan["replicas"].items()}
     # No timeout may change the state between the prediction and the failure.
-    cluster.parameters.update(plan["parameters"], wal_sender_timeout=0)
+    cluster.parameters["wal_sender_timeout"] = 0
+    sections = cluster.config["postgresql"]
+    sections.setdefault(plan.get("section", "parameters"), {}).update(plan["parameters"])
+    for node, choices in zip(cluster.nodes, [plan, *plan["replicas"].values()]):
+        node.extra["site"] = choices.get("site")
     if "standby" in plan:
         cluster.start_source()
     for node in cluster.replicas:
@@ -512,7 +555,7 @@ def lose_quorum(cluster):
 def run_state(template, seed):
     """Returns the record of a state, and what is wrong with the server's status for it. `seed` is a
     number, or the name of one of the SCENES."""
-    plan = SCENES.get(seed) or draw(seed)
+    plan = (SCENES | SCENES_5).get(seed) or draw(seed)
     config = plan["config"] | {"ttl": 900, "loop_wait": 2, "retry_timeout": 30}
     config.pop("maximum_lag_on_failover", None)  # A negative one would prevent the first election.
     size = 3 if "quorum-lost" in plan else 1
@@ -606,6 +649,9 @@ def misses(state, status):
             right.add("yes")  # No row was at stake.
         if predicted["Answer"] not in right:
             found.append("%s: %s (%s)" % (question, predicted["Answer"], predicted["Reason"]))
+    candidate = status["Prediction"]["FailsOver"]["Summary"].split()[0]
+    if "winner" in plan and {candidate, outcome["successor"]} != {plan["winner"]}:
+        found.append("Winner: %s, not %s" % (outcome["successor"], candidate))
     healthy = (
         (real["Commits"] or ends_as_standby(plan))
         and (real["FailsOver"] or "pause" in plan)

@@ -10,6 +10,7 @@ import contextlib
 import itertools
 import json
 import re
+import runpy
 import time
 
 import pytest
@@ -50,8 +51,12 @@ def test_the_scenes_with_the_installed_patroni():
 
 @pytest.mark.release
 def test_the_scenes_with_patroni_4():
-    with recent_patroni():
-        assert patroni_states.judge(patroni_states.SCENES, 7) == 0
+    """With Patroni 5 in PATRONI_PATH, it adds the states that need that release."""
+    names, first = [*patroni_states.SCENES], patroni_states.FIRST_SEED_5
+    with recent_patroni() as path:
+        if int(runpy.run_path(path + "/patroni/version.py")["__version__"].split(".")[0]) >= 5:
+            names += [*patroni_states.SCENES_5, *range(first, first + 30)]
+        assert patroni_states.judge(names, 7) == 0
 
 
 def test_two_replicas_with_one_name_are_critical():

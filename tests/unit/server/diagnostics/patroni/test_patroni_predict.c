@@ -361,6 +361,101 @@ static void a_failed_check_excludes_a_replica_only_if_it_shows_that_it_is_down(v
     }
 }
 
+#define AT(site) ",'site':'" site "'"
+#define PREFERRED ",'tags':{'failover_priority':2}"
+#define DIVERGED ",'timeline':1,'xlog_location':9900,'replication_state':null"
+#define CHECKED "{'check_timeline':true}"
+
+/* Gives the members "a", "b" and "c" keys on timeline 2. Their `fields` replace the usual ones. */
+static void scene_set_members(struct scene *scene, const char *version, const char *const fields[3])
+{
+    scene->facts.count = 3;
+    scene->facts.reports[2].name = SLICE_LITERAL("c");
+    for (size_t i = 0; i < 3; i++) {
+        scene->facts.reports[i].key =
+            patroni_report_parse(json(scene, REPLICA ",'timeline':2,'version':'%s'%s%s}", version,
+                                      i == 0 ? ",'role':'primary'" : "", fields[i]));
+    }
+}
+
+static void the_leader_race_follows_the_release(void **state)
+{
+    static const struct {
+        const char *name, *config, *request, *b, *c, *winners_of_4, *winners_of_5;
+    } cases[] = {
+        {"a diverged member", CHECKED, "", "", DIVERGED, "", "b"},
+        {"one that may still catch up", CHECKED, "", "", DIVERGED ",'replay_lsn':80", "", ""},
+        {"without check_timeline", "{}", "", "", DIVERGED, "c", "c"},
+        {"the leader's site", "{}", "", AT("y"), AT("x"), "bc", "c"},
+        {"the site before the priority", "{}", "", AT("y") PREFERRED, AT("x"), "b", "c"},
+        {"no member at that site", "{}", "", AT("y") PREFERRED, AT("z"), "b", "b"},
+        {"a requested site", "{}", "{'site':'y'}", AT("y"), AT("x"), "bc", "b"},
+        {"an empty requested site", "{}", "{'site':'z'}", AT("y"), AT("x"), "bc", "b"},
+        {"synchronous standbys", "{'synchronous_mode':true}", "", "", PREFERRED, "bc", "c"},
+    };
+    struct scene scene;
+
+    (void)state;
+    for (size_t i = 0; i < 2 * ARRAY_COUNT(cases); i++) {
+        const bool is_5 = i % 2 == 1;
+        const char *winners = is_5 ? cases[i / 2].winners_of_5 : cases[i / 2].winners_of_4;
+
+        scene_open(&scene, cases[i / 2].config);
+        scene_set_members(&scene, is_5 ? "5.0.0" : "4.0.7",
+                          (const char *[]){AT("x"), cases[i / 2].b, cases[i / 2].c});
+        scene.facts.sync = patroni_sync_parse(json(&scene, "{'leader':'a','sync_standby':'b,c'}"));
+        scene.facts.status =
+            patroni_status_parse(json(&scene, "{'optime':9000,'current_site':'x'}"));
+        scene.facts.failover = patroni_failover_parse(json(&scene, "%s", cases[i / 2].request));
+        after(&scene, 0);
+        if (scene.prediction.could_win[1] != (strchr(winners, 'b') != NULL) ||
+            scene.prediction.could_win[2] != (strchr(winners, 'c') != NULL)) {
+            fail_msg("%s, with Patroni %d", cases[i / 2].name, is_5 ? 5 : 4);
+        }
+    }
+    scene_open(&scene, "{}");
+    scene_set_members(&scene, "6.0.0", (const char *[]){"", "", ""});
+    assert_true(after(&scene, 0)[PREDICT_NEWER_RELEASE]);
+}
+
+static void strict_mode_of_patroni_5_waits_for_an_eligible_standby(void **state)
+{
+    static const struct {
+        const char *cross_site, *standbys, *a, *b;
+        bool waits;
+    } cases[] = {
+        {"any", "", "", "", false},
+        {"any", "", "", ",'tags':{'nosync':true}", true},
+        {"any", "b", "", ",'tags':{'nosync':true}", false},
+        {"local_only", "", AT("x"), AT("x"), false},
+        {"local_only", "", AT("x"), AT("y"), true},
+        {"local_only", "", AT("x"), "", true},
+        {"local_only", "", "", AT("y"), false},
+        {"REMOTE_ONLY", "", AT("x"), AT("x"), true},
+        {"remote_only", "", AT("x"), AT("y"), false},
+        {"remote_only", "", AT("x"), "", true},
+        {"prefer_remote", "", AT("x"), AT("x"), false},
+    };
+    struct scene scene;
+
+    (void)state;
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        scene_open(&scene, "{}");
+        scene.facts.config =
+            patroni_config_parse(json(&scene,
+                                      "{'synchronous_mode':true,'synchronous_mode_strict':true,"
+                                      "'synchronous_cross_site':'%s'}",
+                                      cases[i].cross_site));
+        scene.facts.sync = patroni_sync_parse(
+            json(&scene, "{'leader':'a','sync_standby':'%s'}", cases[i].standbys));
+        scene_set_members(&scene, "5.0.0",
+                          (const char *[]){cases[i].a, cases[i].b, ",'state':'stopped'"});
+        if (after(&scene, 0)[PREDICT_STRICT_MODE] != cases[i].waits) {
+            fail_msg("row %zu", i);
+        }
+    }
+}
+
 static void only_patroni_5_applies_the_parameters_of_a_role(void **state)
 {
     static const struct {
@@ -515,6 +610,8 @@ int main(int argc, char **argv)
         cmocka_unit_test(the_standbys_are_not_blamed_while_the_primary_does_not_respond),
         cmocka_unit_test(an_old_report_of_a_disconnection_counts_for_nothing_after_an_election),
         cmocka_unit_test(a_failed_check_excludes_a_replica_only_if_it_shows_that_it_is_down),
+        cmocka_unit_test(the_leader_race_follows_the_release),
+        cmocka_unit_test(strict_mode_of_patroni_5_waits_for_an_eligible_standby),
         cmocka_unit_test(only_patroni_5_applies_the_parameters_of_a_role),
         cmocka_unit_test(an_unclear_value_shows_nothing_to_be_well_and_predicts_nothing),
         cmocka_unit_test(an_unclear_setting_hides_no_problem_that_is_known),

@@ -221,7 +221,8 @@ const struct cli_option cli_status_options[] = {
      "0."},
     {"timeout", CLI_DURATION, NULL, "Gives up waiting after this time. Default: 5m."},
     {"until", CLI_TEXT, "condition",
-     "Waits for ok, leader, servers or level=N, or with CLUSTER for primary, primary=MEMBER, "
+     "Waits for ok, leader, servers or level=N, or with CLUSTER for fenced, primary, "
+     "primary=MEMBER, "
      "primary!=MEMBER, member=MEMBER or replica=MEMBER. May be repeated."},
     CLI_END,
 };

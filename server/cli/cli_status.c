@@ -502,7 +502,8 @@ enum condition {
     UNTIL_LEADER,
     UNTIL_SERVERS,
     UNTIL_LEVEL,
-    UNTIL_PRIMARY, /* This one and the following ones are about a cluster. */
+    UNTIL_FENCED, /* This one and the following ones are about a cluster. */
+    UNTIL_PRIMARY,
     UNTIL_PRIMARY_IS,
     UNTIL_PRIMARY_IS_NOT,
     UNTIL_MEMBER,
@@ -514,8 +515,8 @@ enum condition {
 static enum condition condition_parse(struct slice *text, uint64_t *level)
 {
     static const char *const names[CONDITIONS] = {
-        "ok",       "leader",    "servers", "level=",  "primary",
-        "primary=", "primary!=", "member=", "replica="};
+        "ok",      "leader",   "servers",   "level=",  "fenced",
+        "primary", "primary=", "primary!=", "member=", "replica="};
 
     for (enum condition one = 0; one < CONDITIONS; one++) {
         struct slice rest = *text;
@@ -534,6 +535,9 @@ static bool cluster_meets(const json_t *cluster, enum condition condition, struc
     const json_t *member;
     size_t i;
 
+    if (condition == UNTIL_FENCED) {
+        return strcmp(json_get_text(json_object_get(cluster, "Fence"), "State"), "fenced") == 0;
+    }
     if (condition < UNTIL_MEMBER) {
         const bool holds = slice_equal(json_get_slice(cluster, "Holder"), name);
 
@@ -561,18 +565,18 @@ static bool site_meets(const struct cli_call *call, const json_t *site, const ch
         (call->argc > 0 && json_array_size(clusters) == 0)) {
         return false;
     }
-    if (condition < UNTIL_PRIMARY) {
+    if (condition < UNTIL_FENCED) {
         return json_get_u64(site, "FeatureLevel") >= level &&
                (condition != UNTIL_OK || status_number(json_get_text(site, "Status")) == 0);
     }
     for (size_t i = 0; i < json_array_size(clusters); i++) {
         count += cluster_meets(json_array_get(clusters, i), condition, argument);
     }
-    /* Each group of a Citus scope needs a primary, but a member belongs to only one. */
-    if (condition == UNTIL_PRIMARY || condition == UNTIL_PRIMARY_IS_NOT) {
-        return count == json_array_size(clusters);
+    /* A scope covers all of its Citus groups, but a member belongs to only one. */
+    if (condition == UNTIL_PRIMARY_IS || condition >= UNTIL_MEMBER) {
+        return count > 0;
     }
-    return count > 0;
+    return count == json_array_size(clusters);
 }
 
 /* Only the leader knows whether each server has caught up, so the status cannot tell. */
@@ -628,7 +632,7 @@ static bool wait_is_valid(const struct cli_call *call)
         if (condition == CONDITIONS) {
             return !cli_misuse(call, "Error: -until has the unknown condition \"%s\".", text);
         }
-        if (condition >= UNTIL_PRIMARY && (call->argc == 0 || call->argv[0][0] == '\0')) {
+        if (condition >= UNTIL_FENCED && (call->argc == 0 || call->argv[0][0] == '\0')) {
             return !cli_misuse(call, "Error: -until=%s needs a CLUSTER.", text);
         }
     }

@@ -51,6 +51,14 @@ def test_each_condition_follows_the_cluster(server):
     expect("primary primary!=pg1 primary=pg2 member=pg2")
 
 
+def test_a_cluster_is_fenced_once_its_record_lists_all_members(server):
+    primary, _ = healthy(server, "guarded", failsafe_mode=True)
+    primary.own_fence([])
+    assert not holding(server, "guarded", "fenced")
+    primary.own_fence(["pg2"])
+    assert server.cli("status", "-until=fenced", "guarded").returncode == 0
+
+
 def test_every_group_of_a_citus_scope_needs_a_primary(server):
     groups = [MemberRecords(server, "citus", n + 1, "primary", group=n) for n in (0, 1)]
     for member in groups:

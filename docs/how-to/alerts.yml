@@ -117,6 +117,12 @@ groups:
         annotations:
           summary: 'Cluster {{ $labels.scope }} would lose commits in a failover. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
           page: docs/runbooks/no-replica.md
+      - alert: ProconsulPatroniSharedSystemId
+        expr: max by (job, scope) (consul_patroni_status{status="shared-system-id"})
+        labels: {severity: warning}
+        annotations:
+          summary: 'Cluster {{ $labels.scope }} has a primary beside another copy of its database. Run `proconsul status {{ reReplaceAll `[^\w./-]` `\$0` $labels.scope }}`.'
+          page: docs/runbooks/shared-system-id.md
       - alert: ProconsulPatroniDegraded
         expr: max by (job, scope) (consul_patroni_status{status=~"degraded|bare-cname|other-cluster"})
         for: 15m

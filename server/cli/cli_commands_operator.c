@@ -131,6 +131,9 @@ static const struct cli_command usage_commands[] = {
     CLI_END,
 };
 static const struct cli_option patroni_dismiss_options[] = {
+    {"clone", CLI_SWITCH, NULL,
+     "Accepts that the cluster is a copy of another one that also has a primary. Use instead of "
+     "MEMBER."},
     {"lost-member", CLI_SWITCH, NULL,
      "Accepts that MEMBER has left the cluster. Without it, MEMBER is a former primary."},
     {"no-replica", CLI_SWITCH, NULL,

@@ -440,13 +440,15 @@ int cli_patroni_dismiss(const struct cli_call *call)
 {
     const bool no_replica = cli_option_on(call, "no-replica");
     const bool no_service = cli_option_on(call, "no-service");
+    const bool clone = cli_option_on(call, "clone");
     const bool lost = cli_option_on(call, "lost-member");
     struct buffer path = {0};
     struct errmsg err = {"out of memory"};
 
-    if (call->argc == 0 || (call->argc == 2) + no_replica + no_service != 1 ||
+    if (call->argc == 0 || (call->argc == 2) + no_replica + no_service + clone != 1 ||
         (lost && call->argc != 2)) {
-        return cli_misuse(call, "Specify the cluster, and a member, -no-replica or -no-service.");
+        return cli_misuse(call,
+                          "Specify the cluster, and a member, -no-replica, -no-service or -clone.");
     }
     buffer_append_text(&path, "/v1/operator/patroni/dismiss?key=");
     if (dismiss_put_key(call, call->argv[0] + (call->argv[0][0] == '/'), &path, &err) != 0) {
@@ -457,7 +459,7 @@ int cli_patroni_dismiss(const struct cli_call *call)
         buffer_append_text(&path, lost ? "&lost-member=" : "&member=");
         cli_put_escaped(&path, call->argv[1]);
     } else {
-        buffer_append_text(&path, no_replica ? "&no-replica" : "&no-service");
+        buffer_append_text(&path, no_replica ? "&no-replica" : clone ? "&clone" : "&no-service");
     }
     if (cli_write(call, "PUT", &path, SLICE_EMPTY, &err) < 0) {
         return cli_fail("Error dismissing the warning: %s", err.text);

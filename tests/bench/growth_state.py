@@ -157,7 +157,7 @@ def member_records(run, member, role):
 
 def cluster_records(run, cluster):
     prefix, first = "service/pg%d/" % cluster, 3 * cluster
-    yield key(prefix + "initialize", b"7290000000000000000")
+    yield key(prefix + "initialize", b"729%016d" % cluster)
     yield key(prefix + "config", {"ttl": 30, "loop_wait": 10, "retry_timeout": 10})
     yield key(prefix + "status", {"optime": 1000})
     yield key(prefix + "leader", host(first).encode(), "lock", Session=run.kept["sessions"][first])

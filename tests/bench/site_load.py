@@ -12,6 +12,7 @@ import selectors
 import socket
 import threading
 import time
+import zlib
 
 import loads
 import machine
@@ -69,7 +70,7 @@ class SimulatedMember:
         session |= {"LockDelay": "0.001s", "Behavior": "delete"}
         self.session = json.loads(self.call("PUT", "/v1/session/create", session))["ID"]
         if self.primary:
-            self.write("initialize?cas=0", "7290000000000000000")
+            self.write("initialize?cas=0", "729%016d" % zlib.crc32(self.scope.encode()))
             self.write("config", {"ttl": 30, "loop_wait": LOOP_WAIT_S, "retry_timeout": 10})
             self.write("leader?acquire=" + self.session, name)
         self.write_positions()

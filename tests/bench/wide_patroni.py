@@ -23,7 +23,7 @@ def member_value(name, role):
 def add_cluster(client, number):
     scope, prefix = f"pg{number}", f"service/pg{number}/"
     records = [
-        key(prefix + "initialize", b"7290000000000000000"),
+        key(prefix + "initialize", b"729%016d" % number),
         key(prefix + "config", {"ttl": 30, "loop_wait": 10}),
         key(prefix + "status", {"optime": 1000}),
     ]

@@ -66,6 +66,7 @@ class ChangeInjector(Injector):
             "consul_settings": member.consul_settings | {"token": site.site.token},
             "tags": {"nofailover": event["returns_as"] == "replica"},
         }
+        poll(lambda: site.servers[0].put("service/staging/clone-dismissed", ""), 30)
         with other_database(member, site.template + "/pg", **staging):
             site.boot(host)
             self.sleep_until(event, event["seconds"])

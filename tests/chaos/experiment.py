@@ -112,6 +112,8 @@ def start_site(job):
     if is_fenced(job):
         site.cluster.wait_fenced(early="proconsul" in site.settings)
     if site.second:
+        if job["product"] != "etcd":  # Its database has the first cluster's system identifier.
+            site.servers[0].store("service/second/clone-dismissed", "")
         site.second.start()
         require("the second cluster", lambda: site.resolve(SECOND_NAME, site.second.host))
     if job["product"] == "etcd":

@@ -441,20 +441,22 @@ static void journal_dismiss(struct http_request *request)
                                               .member = http_param_value(request, "member")};
     const struct slice lost = http_param_value(request, "lost-member");
     const bool no_service = http_has_param(request, "no-service");
+    const bool clone = http_has_param(request, "clone");
     const int choices = (dismissal.member.size > 0) + (lost.size > 0) +
-                        http_has_param(request, "no-replica") + no_service;
+                        http_has_param(request, "no-replica") + no_service + clone;
 
     if (dismissal.leader_key.size == 0 || choices != 1) {
         http_reply_error(request, 400,
                          "Specify ?key with the leader key, and one of ?member, ?lost-member, "
-                         "?no-replica and ?no-service");
+                         "?no-replica, ?no-service and ?clone");
         return;
     }
     if (!http_check_datacenter(request, 0)) {
         return;
     }
-    if (no_service) {
-        dismiss_by_key(request, PATRONI_NO_SERVICE, SLICE_EMPTY, SLICE_EMPTY);
+    if (no_service || clone) {
+        dismiss_by_key(request, clone ? PATRONI_CLONE : PATRONI_NO_SERVICE, SLICE_EMPTY,
+                       SLICE_EMPTY);
     } else if (lost.size > 0) {
         dismiss_loss(request, lost);
     } else {

@@ -49,6 +49,7 @@ enum patroni_state {
     PATRONI_STATE_HIDDEN_SUCCESSOR, /* DNS would not name the next primary. */
     PATRONI_STATE_NO_READERS,       /* Checks leave a name for readers empty. */
     PATRONI_STATE_UNFENCED,         /* The fence is missing or incomplete. */
+    PATRONI_STATE_TWIN,             /* Another cluster's primary has the same system identifier. */
     PATRONI_STATES
 };
 
@@ -61,9 +62,10 @@ struct patroni_history {
     struct patroni_position positions[PATRONI_HISTORY_POSITIONS]; /* the latest first */
     struct patroni_member_history members[PATRONI_HISTORY_MEMBERS];
     uint64_t fence_index,
-        fence_ms;      /* the index of the fence's record, and when it was first seen */
-    uint64_t timeline; /* the last one that a holder has reported, or 0 */
-    bool confirmed;    /* All members have shown that they run, since this server started. */
+        fence_ms;       /* the index of the fence's record, and when it was first seen */
+    uint64_t timeline;  /* the last one that a holder has reported, or 0 */
+    uint64_t system_id; /* that of its primary, or 0 if it has none or is a known clone */
+    bool confirmed;     /* All members have shown that they run, since this server started. */
 };
 
 /* Brings `*expires_ms` forward to `end_ms`, if that is sooner. In both, 0 stands for never. */

@@ -287,6 +287,7 @@ static bool index_touch_key(struct patroni_index *index, struct slice key)
                slice_take_suffix(&prefix, PATRONI_SYNC) ||
                slice_take_suffix(&prefix, PATRONI_FENCE) ||
                slice_take_suffix(&prefix, PATRONI_NO_SERVICE) ||
+               slice_take_suffix(&prefix, PATRONI_CLONE) ||
                slice_take_suffix(&prefix, PATRONI_FAILOVER)) {
         touched |= index_touch_prefix(index, prefix, false);
         index_record(index, prefix, SLICE_EMPTY);

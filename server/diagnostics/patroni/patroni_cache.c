@@ -43,6 +43,7 @@ void patroni_cache_complete_view(struct patroni_cache *cache, struct store_txn *
         cache->restart_index = view->restart_index;
         patroni_index_discard_results(cache->index);
     }
+    view->index = cache->index;
     view->dns = cache->dns;
     view->server = cache->server;
     view->now_ms = cache->index->now_ms;

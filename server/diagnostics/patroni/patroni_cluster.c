@@ -247,25 +247,22 @@ static bool cluster_token_expires(const struct patroni_cluster *cluster,
     return patroni_is_over(now_ms + left_ms, now_ms, &cluster->health->expires_ms);
 }
 
-/* Adds what is known about the last renewal of `session` to its member's report. Even without its
- * timer, a session that exists has been renewed within its lifetime, which is twice its TTL. */
-static void cluster_read_renewal(const struct patroni_cluster *cluster,
-                                 const struct session *session, struct patroni_member_facts *report)
+/* Even without its timer, a session that exists has been renewed within its lifetime, which is
+ * twice its TTL. */
+uint64_t patroni_renewed_ms(const struct patroni_view *view, const struct session *session,
+                            uint64_t *silent_ms)
 {
-    const struct patroni_view *view = cluster->view;
     uint64_t age_ms = 2 * session->ttl_ms, remaining_ms;
 
     if (session->ttl_ms == 0 || view->server.remaining == NULL) {
-        return;
+        return 0;
     }
     if (view->server.remaining(view->server.context, &session->id, &remaining_ms)) {
         age_ms = duration_since_ms(remaining_ms, age_ms);
-        report->silent_ms = age_ms;
+        *silent_ms = age_ms;
     }
-    if (view->now_ms > view->disturbed_ms + TIMERS_RESTART_MS + age_ms) {
-        report->renewed_ms = view->now_ms - age_ms;
-    }
-    report->unconfirmed = report->renewed_ms == 0;
+    return view->now_ms > view->disturbed_ms + TIMERS_RESTART_MS + age_ms ? view->now_ms - age_ms
+                                                                          : 0;
 }
 
 static bool host_is_loopback(struct slice host)
@@ -326,7 +323,9 @@ static void cluster_read_member(void *context, const struct patroni_member_key *
         report->session_index = key->session.create_index;
         report->token_expires = cluster_token_expires(cluster, &key->session);
         report->api_on_loopback = cluster_api_is_on_loopback(cluster, report);
-        cluster_read_renewal(cluster, &key->session, report);
+        report->renewed_ms = patroni_renewed_ms(cluster->view, &key->session, &report->silent_ms);
+        report->unconfirmed = report->renewed_ms == 0 && key->session.ttl_ms > 0 &&
+                              cluster->view->server.remaining != NULL;
     }
 }
 
@@ -541,6 +540,7 @@ static void cluster_conclude(struct patroni_cluster *cluster)
     }
     patroni_predict(&cluster->facts, &cluster->prediction);
     health->holder_down |= cluster->prediction.applies[PREDICT_PRIMARY_DOWN];
+    patroni_find_twin(cluster);
     patroni_readers_evaluate(cluster);
     patroni_lookups_evaluate(cluster);
     patroni_flag_prediction(cluster);

@@ -189,6 +189,12 @@ bool patroni_state_lasts(const struct patroni_cluster *cluster, enum patroni_sta
                          bool applies, uint64_t span_ms);
 /* Adds the warnings about replicas that a check keeps out of DNS to cluster->prediction. */
 void patroni_lookups_evaluate(struct patroni_cluster *cluster);
+/* Records the problem PATRONI_SHARED_SYSTEM_ID. Requires cluster->health->holder_down. */
+void patroni_find_twin(struct patroni_cluster *cluster);
+/* Returns a time at or after which `session` was renewed, on the view's clock, or 0 if none is
+ * known. Sets `*silent_ms` if its timer is known. */
+uint64_t patroni_renewed_ms(const struct patroni_view *view, const struct session *session,
+                            uint64_t *silent_ms);
 /* Completes cluster->health with the durations and severities, and records when each state began.
  */
 void patroni_rate(struct patroni_cluster *cluster);

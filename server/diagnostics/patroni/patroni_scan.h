@@ -28,6 +28,7 @@ enum patroni_problem {
     PATRONI_SHARED_NAME, /* DNS returns another cluster's primary under the same name. */
     PATRONI_NOT_IN_DNS,  /* DNS does not return the holder of the leader lock as the primary. */
     PATRONI_NO_COMMITS,  /* The holder of the leader lock cannot commit. */
+    PATRONI_SHARED_SYSTEM_ID, /* Another cluster's primary runs a copy of the same database. */
     /* A healthy member without the leader lock still claims to be the primary, and DNS omits it. */
     PATRONI_STALE_CLAIM,
     PATRONI_OTHER_CLUSTER,  /* A member of another cluster responds to an instance's check. */
@@ -111,6 +112,7 @@ struct patroni_view {
     /* Records up to this Raft index may be older than a restart of all servers. 0 means none. */
     uint64_t restart_index;
     const struct patroni_journal *journal; /* or NULL */
+    struct patroni_index *index;           /* Borrowed, or NULL. It has the other clusters. */
     struct patroni_server server;
 };
 
@@ -141,7 +143,8 @@ struct patroni_health {
 /* Evaluates the cluster of `leader_key`, which the caller must be allowed to read. Appends its JSON
  * object to the open array in `out`, unless that is NULL. The result depends only on the cluster's
  * keys, sessions, ties, claims and lost members, on the instances of its services, and on whether
- * primary_follows_lock is on. The cache relies on this until health->expires_ms.
+ * primary_follows_lock is on. The cache relies on this until health->expires_ms. Only
+ * PATRONI_SHARED_SYSTEM_ID depends on another cluster, and lets the results of both expire.
  * Sets `*health`. If the transaction fails, view->history remains unchanged. */
 void patroni_evaluate(const struct patroni_view *view, struct store_txn *txn,
                       struct slice leader_key, struct buffer *out, struct patroni_health *health);

@@ -73,6 +73,13 @@ static const struct words problems[PATRONI_PROBLEMS] = {
                             "Patroni cluster {Cluster} has no {Role} in DNS.",
                             "{Holder} holds the lock, but its instance is missing, fails a check, "
                             "or lacks the {Role}'s tag or a valid address."},
+    [PATRONI_SHARED_SYSTEM_ID] =
+        {"shared-system-id", "has a primary beside another copy of its database",
+         "Patroni cluster {Cluster} and {Subject} each have a primary with the same system "
+         "identifier.",
+         "They are copies of one database, and writes can reach either. If a standby cluster was "
+         "promoted while its source runs, stop one of them. If one is a clone, run `proconsul "
+         "operator patroni dismiss -clone` with the clone's name."},
     [PATRONI_STALE_CLAIM] =
         {"stale-claim", "has a former {Role} in the catalog",
          "Patroni cluster {Cluster}: the catalog still lists {Subject} as {Role}.",

@@ -59,6 +59,7 @@ static const struct runbook {
     {"patroni-not-in-dns", NULL, "name-missing"},
     {"patroni-paused", NULL, "paused"},
     {"patroni-serf-health", NULL, "failover"},
+    {"patroni-shared-system-id", NULL, "shared-system-id"},
     {"patroni-stale-claim", NULL, "former-primary"},
     {"patroni-timing", NULL, "failover"},
     {"patroni-unfenced", NULL, "fence"},

@@ -50,6 +50,7 @@ nav:
       - runbooks/former-primary.md
       - runbooks/failover.md
       - runbooks/primary-restarted.md
+      - runbooks/shared-system-id.md
       - runbooks/no-primary.md
       - runbooks/no-commits.md
       - runbooks/no-replica.md

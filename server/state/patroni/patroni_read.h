@@ -18,6 +18,8 @@
 /* Proconsul writes this key when an operator accepts that the cluster has no service. Patroni
  * ignores it, and `patronictl remove` deletes it. */
 #define PATRONI_NO_SERVICE SLICE_LITERAL("/no-service-dismissed")
+/* The same for a cluster that is meant to run beside another one with its system identifier. */
+#define PATRONI_CLONE SLICE_LITERAL("/clone-dismissed")
 /* The same for the loss of a member, whose name follows. */
 #define PATRONI_LOST_MEMBER SLICE_LITERAL("/lost-member-dismissed/")
 

@@ -31,7 +31,8 @@ def test_each_alert_fires_when_it_is_caused_and_each_panel_has_data(tmp_path):
     left = set(re.findall(r"alert: Proconsul(\w+)", (DOCS / "alerts.yml").read_text()))
     # test_acl_replication.py triggers these.
     left -= {"AclReplicationStopped", "AclReplicationFailing"}
-    left -= {"PatroniPaused"}  # It needs a day, so the next test gives Prometheus its series.
+    # These need a day, or live members, so the next test gives Prometheus their series.
+    left -= {"PatroniPaused", "PatroniSharedSystemId"}
     ca = CertificateAuthority(tmp_path)
     with days_ago(360):
         ca.run("proconsul tls cert create -server")
@@ -227,16 +228,18 @@ def test_the_dashboard_begins_with_each_clusters_primary_status_and_lag(tmp_path
             wait_for("the rows %s" % expected, lambda: rows() == expected, 120)
 
 
-def test_a_long_pause_raises_an_alert_and_a_brief_wait_for_commits_none(tmp_path):
+@pytest.mark.parametrize("status", ["paused", "shared-system-id"])
+def test_a_lasting_status_raises_an_alert_and_a_brief_wait_for_commits_none(tmp_path, status):
+    alert = '{alertname="ProconsulPatroni%s"}' % status.title().replace("-", "")
     series = 'consul_patroni_status{scope="pg",status="%s",severity="warning"}'
     test = {
         "interval": "1m",
-        "input_series": [{"series": series % s, "values": "1 1"} for s in ("paused", "no-commits")],
+        "input_series": [{"series": series % s, "values": "1 1"} for s in (status, "no-commits")],
         "promql_expr_test": [
             {
                 "expr": 'count by (alertname) (ALERTS{scope="pg",alertstate="firing"})',
                 "eval_time": "1m",
-                "exp_samples": [{"labels": '{alertname="ProconsulPatroniPaused"}', "value": 1}],
+                "exp_samples": [{"labels": alert, "value": 1}],
             }
         ],
     }

@@ -2,6 +2,7 @@
 A function's docstring is what the site's users notice."""
 import dataclasses
 import datetime
+import json
 from collections.abc import Callable
 from typing import Any
 
@@ -621,3 +622,31 @@ def host_token(site: RunbookSite) -> None:
     """The application cannot connect."""
     site.run("app-21", SPOIL_TOKENS + "/etc/proconsul.d/host.hcl; systemctl reload proconsul")
     site.run("app-21", "systemctl restart pgbouncer")
+
+
+@fault("shared-system-id", "same system identifier", own_site=True)
+def copy_promoted(site: RunbookSite) -> None:
+    """The application works. A colleague has promoted a copy of its database."""
+    token = site.run("admin", "cat site/management.token").strip()
+    login = {"username": "postgres", "password": "PASSWORD"}
+    address = site.hosts["db-13"].address
+    config = {
+        "scope": "standby",
+        "name": "db-13",
+        "consul": {"token": token, "checks": []},
+        "restapi": {"listen": address + ":8009"},
+        "postgresql": {
+            "listen": "0.0.0.0:5433",
+            "connect_address": address + ":5433",
+            "data_dir": "/var/lib/postgresql/standby",
+            "bin_dir": pg_bin(),
+            "pgpass": "/var/lib/postgresql/standby.pgpass",
+            "authentication": {"superuser": login, "replication": login},
+            "pg_hba": ["local all,replication all trust", "host all,replication all all md5"],
+        },
+    }
+    site.run("db-13", "cat >/etc/patroni/standby.yml", stdin=json.dumps(config))
+    site.run("db-13", "systemctl stop patroni")
+    as_postgres(site, "db-13", "cp -a patroni standby; rm standby/patroni.dynamic.json")
+    site.run("db-13", "systemctl start patroni; systemctl enable --now patroni@standby")
+    site.wait_output("app-21", "proconsul status", "same system")

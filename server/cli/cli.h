@@ -114,6 +114,9 @@ int cli_kv_export(const struct cli_call *call);
 /* `kv get`: prints values or key names. Returns 1 if the request fails or a single requested key
  * does not exist. */
 int cli_kv_get(const struct cli_call *call);
+/* `kv history`: prints, restores or erases the earlier values of a key. Returns 1 if the key has no
+ * history, if a request fails, or if the restore is refused. */
+int cli_kv_history(const struct cli_call *call);
 /* `kv import`: writes the keys from the output of `kv export`, one at a time. Returns 1 at the
  * first failure, and keeps the keys that were already written. */
 int cli_kv_import(const struct cli_call *call);

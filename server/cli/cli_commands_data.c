@@ -34,6 +34,15 @@ static const struct cli_option kv_delete_options[] = {
     CLI_GUARD_FORCE,
     CLI_END,
 };
+static const struct cli_option kv_history_options[] = {
+    {"restore", CLI_UINT, "version", "Writes the value of this version, with a check-and-set."},
+    {"dry-run", CLI_SWITCH, NULL, "Shows what -restore would change, and writes nothing."},
+    {"modify-index", CLI_UINT, NULL, "Restores only if the key still has this ModifyIndex."},
+    {"erase", CLI_SWITCH, NULL, "Erases the earlier values. The key keeps its present one."},
+    CLI_FORMAT,
+    CLI_GUARD_FORCE,
+    CLI_END,
+};
 static const struct cli_option kv_import_options[] = {
     {"prefix", CLI_TEXT, NULL, "Imports the keys below this prefix."},
     CLI_GUARD_FORCE,
@@ -62,6 +71,16 @@ const struct cli_command cli_kv_commands[] = {
      .options = kv_get_options,
      .arguments_max = 1,
      .run = cli_kv_get},
+    {.name = "history",
+     .synopsis = "Shows, restores or erases the earlier values of a cluster's settings",
+     .arguments = "[options] KEY",
+     .about = "The servers keep the last 20 values of each Patroni cluster's keys config and "
+              "initialize. See docs/how-to/undo-setting.md.",
+     .examples = "kv history service/shop/config\nkv history -restore=7 service/shop/config",
+     .options = kv_history_options,
+     .arguments_max = 1,
+     .native = true,
+     .run = cli_kv_history},
     {.name = "import",
      .synopsis = "Imports keys from the output of `kv export`",
      .arguments = "[options] [DATA]",

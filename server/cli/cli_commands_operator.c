@@ -211,7 +211,10 @@ static const struct cli_option snapshot_restore_options[] = {
      "Shows the effect on each Patroni cluster, on the ACLs and on the locks, and restores "
      "nothing."},
     {"force", CLI_SWITCH, NULL,
-     "Restores the snapshot even if the server fails to back up the current state first."},
+     "Restores the snapshot even if the server fails to back up the current state first. With "
+     "-key, proceeds even if that harms a Patroni cluster."},
+    {"key", CLI_TEXT, "key",
+     "Restores only this key, and leaves everything else alone. Can be repeated."},
     {"replace-acls", CLI_SWITCH, NULL,
      "Replaces the site's tokens, policies and roles with the snapshot's. Without it, only a new "
      "site gets those."},
@@ -262,7 +265,8 @@ const struct cli_command cli_snapshot_commands[] = {
               "directory saves them there first. Otherwise save the current state yourself. See "
               "docs/how-to/backup.md#restore-a-snapshot.",
      .arguments_max = 1,
-     .examples = "snapshot restore -dry-run backup.snap\nsnapshot restore backup.snap",
+     .examples = "snapshot restore -dry-run backup.snap\nsnapshot restore backup.snap\nsnapshot "
+                 "restore -key=app/pool-size backup.snap",
      .options = snapshot_restore_options,
      .report = true,
      .run = cli_snapshot_restore},

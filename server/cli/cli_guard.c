@@ -44,14 +44,12 @@ static const char *failure_reason(const struct cli_response *response, const str
     return err->text;
 }
 
-/* Sends the request for `path`, which it takes, and prints the result. `subject` may be empty. */
-static void guard_ask(struct cli_guard *guard, const struct cli_call *call, struct buffer *path,
-                      struct slice body, struct slice subject)
+/* Sends the request for `path`, which it takes. Returns the review, which the caller releases, or
+ * NULL with a message in `err`. The caller frees response->body. */
+static json_t *guard_request(const struct cli_call *call, struct buffer *path, struct slice body,
+                             unsigned silence_s, struct cli_response *response, struct errmsg *err)
 {
-    struct cli_response response = {0};
-    struct errmsg err = {"out of memory"};
-    json_t *review = NULL, *harm;
-    size_t i;
+    json_t *review = NULL;
 
     buffer_append_char(path, 0);
     const struct cli_request request = {.method = "POST",
@@ -59,11 +57,24 @@ static void guard_ask(struct cli_guard *guard, const struct cli_call *call, stru
                                         .body = body,
                                         .body_fd = -1,
                                         .response_fd = -1,
-                                        .silence_s = GUARD_SILENCE_S};
+                                        .silence_s = silence_s};
 
-    if (!path->failed && cli_send(call, &request, &response, &err) == 0) {
-        review = cli_parse_response(path->data, buffer_slice(&response.body), &err);
+    if (!path->failed && cli_send(call, &request, response, err) == 0) {
+        review = cli_parse_response(path->data, buffer_slice(&response->body), err);
     }
+    buffer_deinit(path);
+    return review;
+}
+
+/* Calls guard_request, and prints the result. `subject` may be empty. */
+static void guard_ask(struct cli_guard *guard, const struct cli_call *call, struct buffer *path,
+                      struct slice body, struct slice subject)
+{
+    struct cli_response response = {0};
+    struct errmsg err = {"out of memory"};
+    json_t *review = guard_request(call, path, body, GUARD_SILENCE_S, &response, &err), *harm;
+    size_t i;
+
     json_array_foreach(json_object_get(review, "Harms"), i, harm)
     {
         guard->refuses = true;
@@ -79,7 +90,6 @@ static void guard_ask(struct cli_guard *guard, const struct cli_call *call, stru
     }
     json_decref(review);
     buffer_deinit(&response.body);
-    buffer_deinit(path);
 }
 
 void cli_guard_key(struct cli_guard *guard, enum harm_action action, struct slice key,
@@ -170,4 +180,44 @@ bool cli_guard_permits(const struct cli_guard *guard)
     return !guard->refuses ||
            cli_fail("Nothing was changed. If you accept this effect, repeat the command with "
                     "-force before its arguments.") == 0;
+}
+
+bool cli_guard_undo(const struct cli_call *call, struct slice key, struct slice value)
+{
+    struct cli_guard guard = {.call = call};
+    struct cli_response response = {0};
+    struct errmsg err = {"out of memory"};
+    struct buffer path = {0};
+    struct slice prefix;
+
+    if (!patroni_key_split(key, &prefix, &(struct slice){0}) ||
+        (cli_option_on(call, "force") && !harm_key_may_forbid_undo(key, &prefix))) {
+        return true;
+    }
+    buffer_append_text(&path, "/v1/internal/ui/harm/keys?undo&key=");
+    percent_encode(&path, key, PERCENT_UNRESERVED);
+    json_t *review = guard_request(call, &path, value, 0, &response, &err);
+    const json_t *harms = json_object_get(review, "Harms");
+    bool permitted = false;
+
+    if (!json_is_array(harms)) {
+        (void)cli_fail("Error! Nothing was changed, because the check for harm to a Patroni "
+                       "cluster has failed: %s",
+                       err.text);
+    } else if (json_object_get(review, "Refusal") != NULL) {
+        (void)cli_fail("Error! %.*s: %s", (int)key.size, key.data,
+                       json_get_text(review, "Refusal"));
+    } else {
+        guard.refuses = json_array_size(harms) > 0 && !cli_option_on(call, "force");
+        for (size_t i = 0; guard.refuses && i < json_array_size(harms); i++) {
+            const json_t *harm = json_array_get(harms, i);
+
+            (void)cli_fail("Error! The key belongs to the Patroni cluster %s. %s",
+                           json_get_text(harm, "Cluster"), json_get_text(harm, "Summary"));
+        }
+        permitted = cli_guard_permits(&guard);
+    }
+    json_decref(review);
+    buffer_deinit(&response.body);
+    return permitted;
 }

@@ -37,4 +37,8 @@ void cli_guard_registration(struct cli_guard *guard, const char *id, const json_
 /* Returns true if no change was found harmful. Otherwise prints how to proceed. */
 bool cli_guard_permits(const struct cli_guard *guard);
 
+/* Checks by itself whether `key` may get this earlier `value`, and prints why not. It is stricter:
+ * a change that cannot be checked needs -force, and some keys are refused even with that. */
+bool cli_guard_undo(const struct cli_call *call, struct slice key, struct slice value);
+
 #endif

@@ -18,6 +18,7 @@
 #include "server/cli/cli.h"
 #include "server/cli/cli_inspect.h"
 #include "server/cli/cli_rehearse.h"
+#include "server/cli/cli_undo.h"
 #include "server/cli/core/cli_client.h"
 #include "server/cli/core/cli_download.h"
 #include "server/state/snapshot/archive.h"
@@ -518,6 +519,33 @@ static int restore_print_report(const struct cli_call *call, struct slice report
     return 0;
 }
 
+/* Restores each key of -key, up to the first failure. Returns the exit status. */
+static int restore_keys(const struct cli_call *call, const char *path)
+{
+    if (cli_option_on(call, "replace-acls") || cli_option_on(call, "without-acls")) {
+        return cli_fail("-key restores no ACLs, so it excludes -replace-acls and -without-acls");
+    }
+    const int fd = open(path, O_RDONLY | O_CLOEXEC);
+    size_t position = 0;
+    int status = 0;
+
+    if (fd < 0) {
+        return file_fail("opening", path, errno);
+    }
+    for (const char *key; status == 0 && (key = cli_option_next(call, "key", &position)) != NULL;) {
+        struct consul_import import = consul_import_begin("");
+        struct archive *archive = NULL;
+        struct errmsg err = {""};
+
+        status = file_unpack(fd, &import, &archive, &err) == SNAPSHOT_OK
+                     ? cli_undo_from_backup(call, archive, key + (key[0] == '/'))
+                     : cli_fail("Error verifying snapshot: %s", err.text);
+        archive_free(archive);
+    }
+    (void)close(fd); /* The file was only read, so no data can be lost. */
+    return status;
+}
+
 int cli_snapshot_restore(const struct cli_call *call)
 {
     const char *path = snapshot_path(call);
@@ -526,6 +554,9 @@ int cli_snapshot_restore(const struct cli_call *call)
 
     if (path == NULL) {
         return 1;
+    }
+    if (cli_option(call, "key") != NULL) {
+        return restore_keys(call, path);
     }
     (void)snprintf(target, sizeof(target), "/v1/snapshot?report-acls%s%s%s",
                    cli_option_on(call, "force") ? "" : "&require-backup",

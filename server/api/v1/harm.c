@@ -71,7 +71,7 @@ bool harm_target_read(const struct http_request *request, struct store_txn *txn,
     return true;
 }
 
-void harm_put(struct buffer *out, const struct harm_target *target, const struct harm *harm)
+static void harm_put(struct buffer *out, const struct harm_target *target, const struct harm *harm)
 {
     const struct slice holder = target->holder.size > 0 ? target->holder : SLICE_LITERAL("");
 
@@ -82,6 +82,53 @@ void harm_put(struct buffer *out, const struct harm_target *target, const struct
     buffer_append_char(out, '}');
 }
 
+void harm_put_effects(struct buffer *out, const struct http_request *request, struct store_txn *txn,
+                      const struct harm_target *target, struct slice key, bool mild)
+{
+    struct harm_change change = {.action =
+                                     http_has_param(request, "delete") ? HARM_DELETE : HARM_WRITE,
+                                 .value = request->body};
+    struct kv_entry old = {.value = SLICE_EMPTY};
+    struct harm_effects effects;
+    struct slice prefix;
+
+    if (!patroni_key_split(key, &prefix, &change.suffix)) {
+        return;
+    }
+    (void)kv_find(txn, key, &old);
+    harm_effects_list(target->visible ? &target->cluster : HARM_MAY_RUN, &change, old.value,
+                      target->visible ? patroni_holder_version(txn, prefix) : 0, &effects);
+    for (size_t i = 0; i < effects.count && (mild || effects.count > effects.mild_count); i++) {
+        harm_put(out, target, &effects.list[i]);
+    }
+}
+
+bool harm_forbids_undo(struct store_txn *txn, struct slice key)
+{
+    /* The beginnings of the names of a cluster's keys. Its directory can have many other keys. */
+    static const char *const starts[] = {"/config",     "/fail",   "/fence",    "/history",
+                                         "/initialize", "/leader", "/members/", "/optime/",
+                                         "/status",     "/sync"};
+    struct patroni_key bytes;
+    struct kv_scan scan;
+    struct kv_entry entry;
+    struct slice prefix;
+    bool forbids = false;
+
+    if (!harm_key_may_forbid_undo(key, &prefix)) {
+        return false;
+    }
+    for (size_t i = 0; !forbids && i < ARRAY_COUNT(starts); i++) {
+        kv_scan_begin(&scan, txn,
+                      patroni_key(&bytes, prefix, slice_from_text(starts[i]), SLICE_EMPTY));
+        for (int k = 0; !forbids && k < MEMBER_KEYS_MAX && kv_scan_next(&scan, &entry); k++) {
+            forbids = harm_entry_forbids_undo(&entry, key);
+        }
+        kv_scan_end(&scan);
+    }
+    return forbids;
+}
+
 /* --- The response --- */
 
 struct review {
@@ -89,7 +136,7 @@ struct review {
     struct store_txn *txn;
     struct buffer *out;
     size_t harms, searches;
-    const char *unchecked;
+    const char *unchecked, *refusal;
 };
 
 static struct review review_begin(const struct http_request *request, struct store_txn *txn,
@@ -105,6 +152,9 @@ static void review_end(const struct review *review)
     buffer_append_char(review->out, ']');
     if (review->unchecked != NULL) {
         json_member_text(review->out, "Unchecked", review->unchecked);
+    }
+    if (review->refusal != NULL) {
+        json_member_text(review->out, "Refusal", review->refusal);
     }
     buffer_append_char(review->out, '}');
 }
@@ -172,6 +222,20 @@ static void review_prefix(struct review *review, struct slice prefix)
     }
 }
 
+static void review_undo(struct review *review, struct slice key)
+{
+    struct harm_target target;
+    struct slice prefix;
+
+    if (harm_forbids_undo(review->txn, key)) {
+        review->refusal = HARM_NO_UNDO;
+    } else if (patroni_key_split(key, &prefix, &(struct slice){0}) &&
+               (harm_target_read(review->request, review->txn, prefix, &target) ||
+                journal_cluster_exists(review->txn, prefix))) {
+        harm_put_effects(review->out, review->request, review->txn, &target, key, false);
+    }
+}
+
 static void keys_run(struct http_request *request, struct store_txn *txn,
                      struct http_read_result *result)
 {
@@ -180,6 +244,8 @@ static void keys_run(struct http_request *request, struct store_txn *txn,
 
     if (http_has_param(request, "recurse")) {
         review_prefix(&review, key);
+    } else if (http_has_param(request, "undo")) {
+        review_undo(&review, key);
     } else {
         review_key(&review, key, http_has_param(request, "delete") ? HARM_DELETE : HARM_WRITE);
     }
@@ -187,7 +253,8 @@ static void keys_run(struct http_request *request, struct store_txn *txn,
 }
 
 /* Reviews a write of the body to ?key, its deletion with ?delete, or that of all keys that begin
- * with it with ?recurse. */
+ * with it with ?recurse. ?undo says that the body is an earlier value. The response can then have a
+ * "Refusal", which -force does not override. */
 static void harm_keys(struct http_request *request)
 {
     if (http_may(request, RESOURCE_KEY, http_param_value(request, "key"),

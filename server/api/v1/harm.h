@@ -22,7 +22,12 @@ struct harm_target {
  * is filled in either case. */
 bool harm_target_read(const struct http_request *request, struct store_txn *txn,
                       struct slice prefix, struct harm_target *out);
-/* Adds an object with the members Cluster and Summary to the open array. */
-void harm_put(struct buffer *out, const struct harm_target *target, const struct harm *harm);
+/* Adds an object with the members Cluster and Summary to the open array, for each effect that the
+ * request's body has on the cluster's `key`, or that key's deletion with ?delete. Without `mild`,
+ * it adds none if all are mild. */
+void harm_put_effects(struct buffer *out, const struct http_request *request, struct store_txn *txn,
+                      const struct harm_target *target, struct slice key, bool mild);
+/* Returns true if the site's keys show that `key` must never get an earlier value. */
+bool harm_forbids_undo(struct store_txn *txn, struct slice key);
 
 #endif

@@ -63,54 +63,6 @@ static void put_refusal(struct buffer *out, const struct owner *owner, struct sl
     json_decref(parsed);
 }
 
-/* Describes the changes of a valid configuration that are permitted, but deserve a question. */
-static void put_config_effects(struct buffer *out, const struct harm_target *target,
-                               struct slice old, struct slice new)
-{
-    static const struct harm sync_effects[] = {
-        [PATRONI_SYNC_OFF] = {"This turns synchronous replication off. Commits on",
-                              " no longer wait for a standby, so a failover can lose them."},
-        [PATRONI_SYNC_ON] = {"This turns synchronous replication on. Commits on",
-                             " wait for a standby, and only such a standby can take over."},
-        [PATRONI_SYNC_QUORUM] = {"This turns quorum replication on. Commits on",
-                                 " wait for a quorum of the standbys. That needs Patroni 4: "
-                                 "earlier versions replicate asynchronously instead."},
-    };
-    static const struct harm pauses = {"This pauses the cluster. Patroni does not fail over if",
-                                       " fails."};
-    static const struct harm resumes = {
-        "This ends the pause. Patroni starts stopped members, and fails over if",
-        " is not healthy."};
-    const enum patroni_sync_mode mode = patroni_sync_mode(new);
-
-    if (mode != patroni_sync_mode(old)) {
-        harm_put(out, target, &sync_effects[mode]);
-    }
-    if (patroni_is_paused(new) != patroni_is_paused(old)) {
-        harm_put(out, target, patroni_is_paused(new) ? &pauses : &resumes);
-    }
-}
-
-static void put_effects(struct buffer *out, const struct http_request *request,
-                        struct store_txn *txn, const struct owner *owner)
-{
-    const struct harm_target *target = &owner->target;
-    const struct harm_change change = {http_has_param(request, "delete") ? HARM_DELETE : HARM_WRITE,
-                                       owner->suffix, request->body};
-    const struct harm *harm =
-        harm_decide(target->visible ? &target->cluster : HARM_MAY_RUN, &change);
-    struct kv_entry old = {.value = SLICE_EMPTY};
-
-    json_member_open(out, "Effects", '[');
-    if (harm != NULL) {
-        harm_put(out, target, harm);
-    } else if (owner_key_is(owner, PATRONI_CONFIG) && change.action == HARM_WRITE) {
-        (void)kv_find(txn, request->rest, &old);
-        put_config_effects(out, target, old.value, request->body);
-    }
-    buffer_append_char(out, ']');
-}
-
 static void review_run(struct http_request *request, struct store_txn *txn,
                        struct http_read_result *result)
 {
@@ -118,17 +70,22 @@ static void review_run(struct http_request *request, struct store_txn *txn,
     struct owner owner;
 
     json_open(out, '{');
-    if (owner_find(request, txn, request->rest, &owner)) {
+    if (http_has_param(request, "undo") && harm_forbids_undo(txn, request->rest)) {
+        json_member_text(out, "Refusal", HARM_NO_UNDO);
+    } else if (owner_find(request, txn, request->rest, &owner)) {
         json_member_string(out, "Cluster", patroni_name_of(owner.target.leader_key));
         if (!http_has_param(request, "delete")) {
             put_refusal(out, &owner, request->body);
         }
-        put_effects(out, request, txn, &owner);
+        json_member_open(out, "Effects", '[');
+        harm_put_effects(out, request, txn, &owner.target, request->rest, true);
+        buffer_append_char(out, ']');
     }
     buffer_append_char(out, '}');
 }
 
-/* Reviews a write of the request's body to a key or, with ?delete, the key's deletion. */
+/* Reviews a write of the request's body to a key or, with ?delete, the key's deletion. ?undo
+ * says that the body is an earlier value. */
 static void review_key(struct http_request *request)
 {
     struct slice prefix, suffix;

@@ -7,7 +7,7 @@
 
 #include <stdbool.h>
 
-#include "kv/util/slice.h"
+#include "kv/kv.h"
 
 /* What the servers know about a cluster. It is running if either flag is set. */
 struct harm_cluster {
@@ -39,5 +39,33 @@ struct harm {
  * harmless. */
 const struct harm *harm_decide(const struct harm_cluster *cluster,
                                const struct harm_change *change);
+
+/* --- edits and undoing --- */
+
+enum { HARM_EFFECTS_MAX = 4 };
+
+/* What an edit of one key would do. The struct must not be copied. */
+struct harm_effects {
+    size_t count;
+    size_t mild_count; /* These only protect commits, so an undo needs no -force for them. */
+    struct harm list[HARM_EFFECTS_MAX];
+    char text[128]; /* A sentence may point here. */
+};
+
+/* Lists the result of harm_decide, and the effects that are often intended, such as a pause, or
+ * that come when a stopped cluster starts. The editor asks about them, and an undo needs -force for
+ * them. `old` is the key's present value, and `version` the leader's PATRONI_VERSION or 0. */
+void harm_effects_list(const struct harm_cluster *cluster, const struct harm_change *change,
+                       struct slice old, uint64_t version, struct harm_effects *out);
+
+#define HARM_NO_UNDO                                                                               \
+    "The keys leader, sync and fence of a Patroni cluster, and those of its members, are never "   \
+    "restored. An old value can stop the primary or lose commits. The cluster writes them itself."
+
+/* Returns true if `key` is named like one of those, and sets `*prefix` to its cluster's. */
+bool harm_key_may_forbid_undo(struct slice key, struct slice *prefix);
+/* Returns true if `key` has such a name, and `entry` shows that it belongs to a cluster. Ask this
+ * for the entries of both the backup and the site, because either may have lost the others. */
+bool harm_entry_forbids_undo(const struct kv_entry *entry, struct slice key);
 
 #endif

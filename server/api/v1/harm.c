@@ -59,8 +59,10 @@ bool harm_target_read(const struct http_request *request, struct store_txn *txn,
     out->holder = SLICE_EMPTY;
     const bool locked = out->leader_key.size > 0 && patroni_lock_find(txn, out->leader_key, &lock);
 
-    /* Other programs also elect their leader with a key such as service/NAME/leader. */
-    if (!lock.own_session && !patroni_search_is_cluster(txn, out->leader_key, &(size_t){0})) {
+    /* Other programs also elect their leader with a key such as service/NAME/leader. An undo must
+     * also know a cluster that a restore has brought back, and of which no member has reported. */
+    if (!lock.own_session && !patroni_search_is_cluster(txn, out->leader_key, &(size_t){0}) &&
+        !(http_has_param(request, "undo") && journal_cluster_exists(txn, prefix))) {
         return false;
     }
     if (out->visible) {
@@ -230,8 +232,7 @@ static void review_undo(struct review *review, struct slice key)
     if (harm_forbids_undo(review->txn, key)) {
         review->refusal = HARM_NO_UNDO;
     } else if (patroni_key_split(key, &prefix, &(struct slice){0}) &&
-               (harm_target_read(review->request, review->txn, prefix, &target) ||
-                journal_cluster_exists(review->txn, prefix))) {
+               harm_target_read(review->request, review->txn, prefix, &target)) {
         harm_put_effects(review->out, review->request, review->txn, &target, key, false);
     }
 }

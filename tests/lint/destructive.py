@@ -61,6 +61,7 @@ COMMANDS = (
     r"\b(force-leave|remove-peer)\b|consul leave\b|`leave`|raft/peers\.json",
     r"\bsnapshot restore\b(?! -dry-run)|\bkeyring -remove\b|\bsite (remove|revoke|reissue)\b",
     r"\b(kv|token|policy|role) delete\b|\bsession destroy\b|\bservices deregister\b",
+    r"\bkv history -erase\b",
     r"(?i)\bdelete (the |the cluster's |Patroni's )?keys\b",
     r"/v1/\S*(deregister|destroy)\b|-X ?DELETE\b|\betcdctl (del|rm)\b",
     # Patroni and PostgreSQL

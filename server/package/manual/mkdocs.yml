@@ -44,6 +44,7 @@ nav:
       - reference/guarantees.md
       - reference/primary-name.md
       - how-to/explain-failover.md
+      - how-to/undo-setting.md
       - how-to/recovery.md
   - Handle an incident: how-to/troubleshooting.md
   - Runbooks:

@@ -120,6 +120,7 @@ def test_the_token_gains_nothing_else(site):
     assert site.server.put("app/leader", "secret", "?acquire=" + session)
     for host, method, path in (
         (own, "GET", "kv/service/shop/leader"),
+        (own, "GET", "operator/key-history/service/shop/config"),
         (own, "GET", "operator/explain/key/app/leader"),
         (own, "GET", "operator/explain/key/service/shop/members/pg1"),
         (own, "GET", "operator/raft/configuration"),

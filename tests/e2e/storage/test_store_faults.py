@@ -99,7 +99,12 @@ def test_reading_routes(records, link):
     cases.append(Case("txn that fails", request(records, "PUT", "txn", exists)))
     review = request(records, "POST", "internal/ui/review/service/shop/config", {"pause": True})
     cases.append(Case("POST internal/ui/review", review))
-    for query in "keys?key=service/shop/sync", "keys?key=service/&recurse", "services":
+    for query in (
+        "keys?key=service/shop/sync",
+        "keys?key=service/shop/sync&undo",
+        "keys?key=service/&recurse",
+        "services",
+    ):
         harm = request(records, "POST", "internal/ui/harm/" + query, {})
         cases.append(Case("POST internal/ui/harm/" + query, harm))
     for path, body in (

@@ -27,7 +27,7 @@ READS = f"""
     acl/tokens  acl/tokens?role={{role}}  acl/policies  acl/roles  acl/token/self
     acl/token/{{accessor}}  acl/token/{{accessor}}?expanded  acl/policy/{{policy}}
     acl/role/{{role}}  acl/policy/name/spare  acl/role/name/careful
-    operator/autopilot/configuration  operator/usage
+    operator/autopilot/configuration  operator/usage  operator/key-history/service/shop/config
     internal/ui/catalog-overview  internal/ui/locks  internal/ui/directory/service/
 """.split()
 # Only agents may send these.

@@ -222,7 +222,8 @@ def test_single_keys_come_back_from_a_backup(server, options):
         fails(server, "snapshot", "restore", *wrong, "keys.snap")
     succeeds(server, "snapshot", "restore", "-dry-run", "-key=pool/size", "keys.snap")
     assert value_of(server, "pool/size") is None
-    succeeds(server, "snapshot", "restore", *("-key=" + key for key in saved), "keys.snap")
+    keys = ["-key=" + key for key in saved]
+    succeeds(server, "snapshot", "restore", *keys, "keys.snap", errors="replace")
     for key, value in saved.items():
         [entry] = server.get_json(paths[key])
         assert (base64.b64decode(entry["Value"] or ""), entry["Flags"]) == (value, 2**64 - 1)

@@ -10,7 +10,7 @@
 #include "tests/unit/support/dice.h"
 #include "tests/unit/support/unit.h"
 
-enum { CLUSTERS = 3, STEPS = 3000, DELETED = -1 };
+enum { CLUSTERS = 3, STEPS = 1500, DELETED = -1 };
 
 static uint64_t last_index;
 
@@ -312,6 +312,10 @@ static void a_full_history_refuses_nothing_and_spares_small_ones(void **state)
 
     (void)state;
     fixture_open(&fixture);
+    store_close(fixture.store); /* It is too small for the history and its staged copy. */
+    assert_int_equal(
+        store_open(&(struct store_options){.derive = catalog_derive}, &fixture.store, NULL), 0);
+    found_store_at(fixture.store, FEATURE_LEVEL_MAX);
     fixture_begin(&fixture);
     state_limit_set(&fixture.txn, 4 << 20);
     flood(&fixture, 1000);

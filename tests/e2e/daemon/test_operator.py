@@ -338,6 +338,26 @@ def test_only_a_postgresql_in_the_data_directory_counts_as_running(tmp_path):
     assert [stopped(name)[0] for name in ("billing", "missing", "postgres")] == [0, 1, 1]
 
 
+@pytest.mark.parametrize(
+    "hide, user",
+    [
+        ("mount -t tmpfs none /proc", "root"),
+        ("mount -t proc -o hidepid=1 none /proc", "nobody"),
+        ("mount -t proc -o hidepid=2 none /proc", "nobody"),
+        ("true", "nobody"),  # It may not read the working directory of root's process.
+    ],
+)
+def test_postgresql_does_not_count_as_stopped_if_processes_are_hidden(tmp_path, hide, user):
+    program = shutil.copy("/bin/sleep", tmp_path / "postgres")
+    script = f"""{program} 600 &
+        until grep -qx postgres /proc/$!/comm; do sleep 0.1; done
+        {hide}
+        cd {os.path.dirname(BINARY)}
+        setpriv --reuid={user} ./{os.path.basename(BINARY)} operator patroni stopped /"""
+    done = run_program(["unshare", "-pf", "--mount-proc", "sh", "-ec", script], cwd="/")
+    assert done.returncode == 1 and "cannot inspect all processes" in done.stderr, done.stderr
+
+
 def test_a_start_that_fails_says_why_in_the_log_file(directory):
     assert (
         run(

@@ -13,6 +13,8 @@
 #include "server/diagnostics/patroni/patroni_internal.h"
 
 enum {
+    /* A renewal counts from this long after the state began, because its time is only estimated. */
+    TWIN_OVERLAP_MS = 10000,
     TWIN_POLL_MS = 1000,     /* Neither renewals nor another cluster's keys notify this one. */
     ENTRIES_PER_RECORD = 64, /* the cost of the search, in terms of patroni_health.records */
 };
@@ -99,7 +101,7 @@ void patroni_find_twin(struct patroni_cluster *cluster)
         return;
     }
     const struct slice key = patroni_entry_key(entry);
-    const uint64_t since_ms = health->since_ms[PATRONI_STATE_TWIN];
+    const uint64_t since_ms = health->since_ms[PATRONI_STATE_TWIN] + TWIN_OVERLAP_MS;
 
     patroni_expire_at(view->now_ms + TWIN_POLL_MS, &health->expires_ms);
     patroni_index_expire_at(view->index, entry, view->now_ms + TWIN_POLL_MS);

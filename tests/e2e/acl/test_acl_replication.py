@@ -459,7 +459,8 @@ def test_a_restored_primary_stops_replication_if_records_would_change(sites):
         return done.returncode != 0 and "ACL replication has stopped" in done.stdout
 
     save_and_restore(lambda: None)
-    finish_a_round(sites)
+    for _ in range(2):  # The first round may have begun before the restore.
+        finish_a_round(sites)
     assert all(report(agent)["Running"] for agent in sites.agents)
 
     token = save_and_restore(new_token)
@@ -492,7 +493,12 @@ def test_a_secondary_that_has_never_replicated_is_reported():
         server = federation["dc2"].servers[0]
         wait_for("the warning", lambda: "keeps failing" in server.cli("status").stdout, 120)
         create_replication_tokens(federation["dc1"].servers[0])
-        server.cli("status", "-timeout=100s", check=True)
+
+        def has_ended():
+            output = server.cli("status").stdout
+            return "Servers:" in output and "keeps failing" not in output
+
+        wait_for("the warning's end", has_ended, 120)
 
 
 def test_a_rebuilt_primary_stops_replication_until_it_is_resumed(sites, tmp_path):

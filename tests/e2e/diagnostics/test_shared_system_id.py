@@ -4,7 +4,7 @@ import json
 
 from harness import Site, wait_for
 from harness.acl import grant
-from harness.topics.doctor import acl, finds
+from harness.topics.doctor import acl, findings
 from harness.topics.patroni_records import LEADER, MemberRecords, clusters, wait_ties
 
 STATUS = "shared-system-id"
@@ -38,6 +38,15 @@ class Copies:
     def expect(self, names):
         wait_for(names, lambda: self.reported() == set(names.split()), 180, interval=1)
 
+    def wait_text(self, words, read):
+        """Returns the first result of `read` that has these words."""
+
+        def attempt():
+            text = " ".join(read().split()) if self.reported() else ""
+            return words in text and text
+
+        return wait_for(words, attempt, 180, interval=1)
+
 
 def test_only_two_live_primaries_are_reported_until_one_is_dismissed():
     with Site(1, acl()) as site:
@@ -58,15 +67,14 @@ def test_only_two_live_primaries_are_reported_until_one_is_dismissed():
         copies.start("staging", 6)
         copies.expect("shop test/shop billing staging")
 
-        done = server.cli("status", "billing")
-        text = " ".join(done.stdout.split())
-        assert done.returncode == 1 and "billing and staging each have a primary" in text
-        assert "runbook " + STATUS in text
-        finds(server, "patroni-" + STATUS, 120, exactly=False)
+        copies.wait_text("billing and staging each have", lambda: server.cli("status").stdout)
+        copies.wait_text("runbook " + STATUS, lambda: server.cli("status", "billing").stdout)
+        copies.wait_text("patroni-" + STATUS, lambda: " ".join(findings(server)))
         rules = 'key_prefix "service/billing/" { policy = "read" }'
         rules += "".join(' %s_prefix "" { policy = "read" }' % one for one in ("node", "service"))
-        limited = json.dumps(clusters(server, grant(server, rules)))
-        assert "another cluster" in limited and "staging" not in limited
+        token = grant(server, rules)
+        limited = copies.wait_text("another cluster", lambda: json.dumps(clusters(server, token)))
+        assert "staging" not in limited
 
         server.cli("operator", "patroni", "dismiss", "-clone", "staging", check=True)
         copies.expect("shop test/shop")

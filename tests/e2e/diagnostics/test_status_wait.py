@@ -68,15 +68,14 @@ def test_every_group_of_a_citus_scope_needs_a_primary(server):
     groups[1].lead()
     wait_for("both primaries", lambda: holding(server, "citus", "primary"))
     groups[1].report("primary", "stopped")
-    assert holding(server, "citus", "primary primary=pg1") == "primary=pg1"
+    wait_for("one", lambda: holding(server, "citus", "primary primary=pg1") == "primary=pg1")
 
 
 def test_the_feature_level_is_shown_and_awaited(server):
-    server.cli("status", "-until=level=11", check=True)
-    level = json.loads(server.cli("status", "-format=json").stdout)["FeatureLevel"]
-    assert level >= 11 and "Feature level %d." % level in server.cli("status").stdout
-    conditions = "level=%d level=%d" % (level, level + 1)
-    assert holding(server, "", conditions) == conditions.split()[0]
+    done = server.cli("status", "-until=level=11", "-format=json", check=True)
+    level = json.loads(done.stdout)["FeatureLevel"]
+    assert "Feature level %d." % level in server.cli("status", "-until=level=%d" % level).stdout
+    assert not holding(server, "", "level=%d" % (level + 1))
 
 
 @pytest.mark.parametrize(

@@ -87,7 +87,7 @@ enum primary_flag {
 
     /* The rule for readers sets these flags (server/state/readers/readers.h). */
     PRIMARY_LAGGING = 1 << 20,    /* Lookups by the tag "replica" leave the instance out. */
-    PRIMARY_NO_READERS = 1 << 21, /* Only a reader's tie has it. The instance counts as critical. */
+    PRIMARY_NO_READERS = 1 << 21, /* The instance counts as critical, so no name leads to it. */
 };
 
 /* What /v1/internal/ties/ tells a node's agent in addition to a tie's flags, in the same number.

@@ -1,6 +1,6 @@
-/* Fuzzes the readers of what Patroni writes. The input is up to six values, separated by newlines:
- * two member keys, and the keys "config", "sync", "status" and "failover". The status of the
- * cluster must be valid JSON, and must not depend on whether that JSON is wanted. */
+/* Fuzzes the readers of what Patroni writes. The input is up to seven values, separated by
+ * newlines: two member keys, and the keys "config", "sync", "status", "failover" and "history". The
+ * status of the cluster must be valid JSON, and must not depend on whether that JSON is wanted. */
 
 #include <assert.h>
 
@@ -16,6 +16,7 @@
 #include "server/state/patroni/patroni_timing.h"
 #include "server/state/primary/node_members.h"
 #include "server/state/primary/primary_check.h"
+#include "server/state/readers/readers_timeline.h"
 
 /* Where both readers accept the input as an object, they must find the same strings in it. */
 static void fuzz_strings(struct slice input)
@@ -96,8 +97,8 @@ static void fuzz_apply(struct store_txn *txn, struct buffer *command)
 
 static void fuzz_write(struct store_txn *txn, struct slice input)
 {
-    static const char *const keys[] = {"pg/members/a", "pg/members/b", "pg/config",
-                                       "pg/sync",      "pg/status",    "pg/failover"};
+    static const char *const keys[] = {"pg/members/a", "pg/members/b", "pg/config", "pg/sync",
+                                       "pg/status",    "pg/failover",  "pg/history"};
     static const struct uuid ids[] = {{{1}}, {{2}}};
     struct buffer command = {0};
 
@@ -148,6 +149,20 @@ static void fuzz_lag(struct slice input, const struct patroni_facts *facts)
     assert(expires_ms == 0 || expires_ms > facts->now_ms);
     buffer_deinit(&list);
     (void)readers_tie_decode(input, &(struct primary_tie){0});
+}
+
+/* Uses the stored keys, and then the input as the history. */
+static void fuzz_timelines(struct store_txn *txn, struct slice input)
+{
+    const struct primary_tie tie = {.node = SLICE_LITERAL("n"),
+                                    .service_id = SLICE_LITERAL("pg/b"),
+                                    .member = SLICE_LITERAL("b")};
+    struct readers_lineage lineage =
+        readers_lineage_read(txn, SLICE_LITERAL("pg/leader"), SLICE_LITERAL("a"));
+
+    (void)readers_branch_of(txn, &lineage, &tie);
+    lineage.history = input;
+    (void)readers_branch_of(txn, &lineage, &tie);
 }
 
 /* Uses the input as every key and as the output of every check, together with a history. */
@@ -256,6 +271,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     buffer_deinit(&out);
     primary_switch(&(struct primary_write){.txn = &txn, .index = 1}, true);
     fuzz_declare(&txn, input);
+    fuzz_timelines(&txn, input);
     store_write_abort(&txn);
     return 0;
 }

@@ -285,6 +285,7 @@ static bool index_touch_key(struct patroni_index *index, struct slice key)
         touched |= index_touch_prefix(index, prefix, patroni_in_default_namespace(prefix));
     } else if (slice_take_suffix(&prefix, PATRONI_STATUS) ||
                slice_take_suffix(&prefix, PATRONI_SYNC) ||
+               slice_take_suffix(&prefix, PATRONI_HISTORY) ||
                slice_take_suffix(&prefix, PATRONI_FENCE) ||
                slice_take_suffix(&prefix, PATRONI_NO_SERVICE) ||
                slice_take_suffix(&prefix, PATRONI_CLONE) ||

@@ -1,17 +1,24 @@
 /* Reads the facts from which the levels of a cluster's replicas follow, and prepares the command
- * that changes the stored levels. patroni_lag.c has the rules. */
+ * that changes the stored levels. patroni_lag.c has the rules about lag.
+ *
+ * The list also has the replicas on an abandoned timeline, even if max_replica_lag is off. Such a
+ * replica stays there until it reports the holder's timeline, because the evidence against it can
+ * vanish, as when the lock is free or the holder passes its position. */
 
 #include "kv/util/macros.h"
 #include "server/base/wall.h"
 #include "server/cluster/readers/patroni_index.h"
 #include "server/state/commands/command.h"
+#include "server/state/readers/readers_timeline.h"
 
 struct reading {
     struct patroni_index *index;
     struct patroni_entry *entry;
     struct store_txn *txn;
     struct slice leader_key, prefix;
+    struct slice list; /* the stored one */
     struct patroni_facts facts;
+    enum readers_branch branches[PATRONI_MEMBERS_MAX]; /* of each member in `facts` */
     bool has_readers; /* The cluster has an instance that the rule concerns. */
     size_t records;
 };
@@ -74,6 +81,8 @@ static void reading_add_ties(struct reading *reading)
 
 static void reading_add_readers(struct reading *reading)
 {
+    const struct readers_lineage lineage =
+        readers_lineage_read(reading->txn, reading->leader_key, reading->facts.holder);
     struct readers_scan scan;
     struct primary_tie tie;
 
@@ -86,11 +95,83 @@ static void reading_add_readers(struct reading *reading)
         if (scan.opted_in) {
             patroni_facts_add_checks(&reading->facts, reading->txn, &tie, &reading->records);
         }
-        if (report != NULL && !report->serves) {
+        if (report == NULL) {
+            continue;
+        }
+        enum readers_branch *known = &reading->branches[report - reading->facts.reports];
+        const enum readers_branch branch = readers_branch_of(reading->txn, &lineage, &tie);
+
+        if (branch > *known) {
+            *known = branch;
+        }
+        if (!report->serves) {
             report->serves = readers_instance_serves(reading->txn, &tie, scan.opted_in);
         }
     }
     readers_scan_end(&scan);
+}
+
+/* Appends the members that are on an abandoned timeline to `out`. They then no longer serve. */
+static void reading_list_abandoned(struct reading *reading, uint64_t wall_ms, struct buffer *out)
+{
+    for (size_t i = 0; i < reading->facts.count; i++) {
+        struct patroni_member_facts *report = &reading->facts.reports[i];
+        struct readers_lag lag = readers_lag_find(reading->list, report->name);
+        const bool stays = lag.reason == READERS_REASON_ABANDONED &&
+                           reading->branches[i] == READERS_BRANCH_UNKNOWN;
+
+        if ((!stays && reading->branches[i] != READERS_BRANCH_ABANDONED) ||
+            slice_equal(report->name, reading->facts.holder)) {
+            continue;
+        }
+        if (lag.reason == READERS_REASON_NONE) {
+            lag.since_ms = wall_ms;
+        }
+        lag.reason = READERS_REASON_ABANDONED;
+        readers_lag_put(out, &lag);
+        report->serves = false;
+    }
+}
+
+/* Appends the elements of `list` that are about lag, apart from the members in `abandoned`. */
+static void list_copy_late(struct slice list, struct slice abandoned, struct buffer *out)
+{
+    struct readers_lag lag;
+
+    for (struct reader it = reader_from(list); readers_lag_next(&it, &lag);) {
+        if (lag.reason != READERS_REASON_ABANDONED &&
+            readers_lag_find(abandoned, lag.member).reason == READERS_REASON_NONE) {
+            readers_lag_put(out, &lag);
+        }
+    }
+}
+
+/* Appends the list that the cluster should have to `out`. */
+static void reading_evaluate(struct reading *reading, struct buffer *out)
+{
+    struct store_txn *txn = reading->txn;
+    struct buffer abandoned = {0}, before = {0}, after = {0};
+    const uint64_t wall_ms = wall_now_ms();
+    uint64_t expires_ms = 0;
+
+    reading_list_abandoned(reading, wall_ms, &abandoned);
+    list_copy_late(reading->list, store_bytes(txn, &abandoned), &before);
+    const struct patroni_lag_input input = {.facts = &reading->facts,
+                                            .history = &reading->entry->lag,
+                                            .list = store_bytes(txn, &before),
+                                            .disturbed_ms = reading->index->disturbed_ms,
+                                            .wall_ms = wall_ms};
+
+    /* Incomplete facts would stay in the history, and would affect later proposals. */
+    if (store_ok(txn)) {
+        patroni_lag_evaluate(&input, &after, &expires_ms);
+        patroni_index_expire_at(reading->index, reading->entry, expires_ms);
+        list_copy_late(store_bytes(txn, &after), buffer_slice(&abandoned), out);
+        buffer_append_slice(out, buffer_slice(&abandoned));
+    }
+    buffer_deinit(&abandoned);
+    buffer_deinit(&before);
+    buffer_deinit(&after);
 }
 
 /* Returns true if the lists have the same elements. Their order follows the member keys. */
@@ -106,29 +187,18 @@ static bool lists_agree(struct slice a, struct slice b)
     return a.size == b.size;
 }
 
-static void reading_propose(const struct reading *reading)
+static void reading_propose(struct reading *reading)
 {
     struct store_txn *txn = reading->txn;
     struct patroni_entry *entry = reading->entry;
-    const struct patroni_lag_input input = {.facts = &reading->facts,
-                                            .history = &entry->lag,
-                                            .list = readers_list_get(txn, reading->leader_key),
-                                            .disturbed_ms = reading->index->disturbed_ms,
-                                            .wall_ms = wall_now_ms()};
     struct buffer list = {0};
-    uint64_t expires_ms = 0;
 
-    /* Incomplete facts would stay in the history, and would affect later proposals. */
-    if (!store_ok(txn)) {
-        return;
-    }
-    patroni_lag_evaluate(&input, &list, &expires_ms);
-    patroni_index_expire_at(reading->index, entry, expires_ms);
+    reading_evaluate(reading, &list);
     const struct readers_finding finding = {.leader_key = reading->leader_key,
                                             .holder = reading->facts.holder,
                                             .list = store_bytes(txn, &list)};
 
-    if (store_ok(txn) && !lists_agree(finding.list, input.list) &&
+    if (store_ok(txn) && !lists_agree(finding.list, reading->list) &&
         readers_list_valid(finding.list)) {
         command_encode_readers(&entry->proposal, &finding);
         store_require_memory(txn, !entry->proposal.failed);
@@ -149,6 +219,7 @@ void patroni_levels_evaluate(struct patroni_index *index, struct store_txn *txn,
         return;
     }
     reading.facts.holder = readers_holder_get(txn, reading.leader_key);
+    reading.list = readers_list_get(txn, reading.leader_key);
     reading_add_keys(&reading);
     reading_add_ties(&reading);
     reading_add_readers(&reading);

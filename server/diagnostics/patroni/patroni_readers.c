@@ -14,6 +14,8 @@ static const char *const explanations[READERS_REASONS] = {
     [READERS_REASON_REPLAY] = "it has not replayed WAL that is older than max_replica_lag",
     [READERS_REASON_DISCONNECTED] = "it lacks WAL and does not stream",
     [READERS_REASON_TIMELINE] = "it is on an old timeline and does not stream",
+    [READERS_REASON_ABANDONED] = "it is on a timeline that a recovery or a failover has abandoned, "
+                                 "and needs pg_rewind or a rebuild",
 };
 
 /* --- evidence --- */
@@ -56,7 +58,7 @@ static struct omission omission_of(const struct patroni_cluster *cluster, struct
             !readers_instance_serves(cluster->txn, &tie, scan.opted_in)) {
             continue;
         }
-        if ((tie.flags & (PRIMARY_LAGGING | PRIMARY_NO_READERS)) != 0) {
+        if ((tie.flags & READERS_FLAGS) != 0) {
             omission.omitted = true;
         } else {
             omission.named = true;
@@ -67,14 +69,22 @@ static struct omission omission_of(const struct patroni_cluster *cluster, struct
 }
 
 /* Returns why a replica that has a level is late, or NULL if nothing shows that at present. */
-static const char *explain(struct patroni_cluster *cluster, struct slice member)
+static const char *explain(struct patroni_cluster *cluster, const struct readers_lag *lag)
 {
+    const struct slice member = lag->member;
     const struct patroni_lag_replica replica = patroni_lag_find(cluster->view->lag, member);
     const struct patroni_member_facts *report = patroni_facts_member(&cluster->facts, member);
 
     /* The check of a replica that has just started can pass before its key says that it runs. */
     if (report != NULL && report->key.text.size > 0 && !patroni_report_replicates(&report->key)) {
         return NULL;
+    }
+    if (lag->reason == READERS_REASON_ABANDONED) {
+        const uint64_t timeline = report != NULL ? report->key.timeline : 0;
+        const bool follows =
+            timeline > 0 && timeline == patroni_source_of(&cluster->facts).timeline;
+
+        return follows ? NULL : explanations[lag->reason];
     }
     if (replica.nostream && replica.reason == READERS_REASON_NONE) {
         return "the WAL archive has reached it later than max_replica_lag allows";
@@ -145,7 +155,7 @@ static void cluster_report_lag(struct patroni_cluster *cluster, const struct rea
     if (lag->member.size < NAME_BYTES_SHOWN) {
         name_bytes = (int)lag->member.size;
     }
-    const char *explanation = explain(cluster, lag->member);
+    const char *explanation = explain(cluster, lag);
     const struct slice upstream = patroni_upstream_of(cluster, lag->member);
 
     (void)wall_format(lag->since_ms, since);
@@ -156,7 +166,8 @@ static void cluster_report_lag(struct patroni_cluster *cluster, const struct rea
     } else {
         (void)snprintf(summary, sizeof(summary), "%.*s has not been current since %s: %s. %s",
                        name_bytes, lag->member.data, since, explanation, effect);
-        if (upstream.size > 0 && upstream.size < NAME_BYTES_SHOWN) {
+        if (upstream.size > 0 && upstream.size < NAME_BYTES_SHOWN &&
+            lag->reason != READERS_REASON_ABANDONED) {
             const size_t size = strlen(summary);
 
             (void)snprintf(summary + size, sizeof(summary) - size,

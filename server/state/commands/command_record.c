@@ -208,7 +208,7 @@ void command_encode_primary_keep(struct buffer *out, const struct primary_keep *
 
 void command_encode_readers(struct buffer *out, const struct readers_finding *finding)
 {
-    encode_header_at(out, COMMAND_READERS, FEATURE_LEVEL_0_9);
+    encode_header_at(out, COMMAND_READERS, readers_list_level(finding->list));
     buffer_put_string(out, finding->leader_key);
     buffer_put_string(out, finding->holder);
     buffer_put_string(out, finding->list);
@@ -662,7 +662,8 @@ static bool decode_plain(struct slice bytes, struct command *out)
     case COMMAND_PRIMARY_KEEP:
         return decode_keep(&reader, version, &out->keep);
     case COMMAND_READERS:
-        return decode_readers(&reader, &out->readers) && version >= FEATURE_LEVEL_0_9;
+        return decode_readers(&reader, &out->readers) &&
+               version >= readers_list_level(out->readers.list);
     case COMMAND_DISMISS:
         out->dismissal.leader_key = reader_string(&reader);
         out->dismissal.member = reader_string(&reader);

@@ -9,6 +9,7 @@
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/primary/primary_check.h"
 #include "server/state/primary/primary_rule.h"
+#include "server/state/readers/readers.h"
 #include "server/state/tables/feature_level.h"
 
 /* Maximum number of copies whose checks are read to decide whether they replace a moved one. */
@@ -336,8 +337,8 @@ static void instance_decide(struct cluster *cluster, const struct instance *inst
     const struct primary_decision decision = primary_decide(&instance->facts);
     struct primary_tie tie = instance->tie;
 
-    /* readers_update decides about PRIMARY_LAGGING. */
-    tie.flags = decision.flags | (tie.flags & PRIMARY_LAGGING);
+    /* readers_update decides about its own flags. */
+    tie.flags = decision.flags | (tie.flags & READERS_FLAGS);
     tie.holder = SLICE_EMPTY;
     if (decision.follows_lock) {
         tie.holder = catalog_name_slice(&cluster->holder);

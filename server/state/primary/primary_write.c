@@ -157,7 +157,8 @@ static bool change_matters(enum store_topic topic, struct slice key)
     if (topic == STORE_TOPIC_KV) {
         return key.size <= PRIMARY_KEY_BYTES_MAX &&
                (patroni_leader_key(key, &prefix) || primary_is_member_key(key) ||
-                slice_take_suffix(&key, PATRONI_CONFIG));
+                slice_take_suffix(&key, PATRONI_CONFIG) ||
+                slice_take_suffix(&key, PATRONI_HISTORY));
     }
     return topic == STORE_TOPIC_TIE || topic == STORE_TOPIC_TIE_HEALTH ||
            topic == STORE_TOPIC_NODE || topic == STORE_TOPIC_CHECK || topic == STORE_TOPIC_PATRONI;
@@ -286,7 +287,7 @@ static void rebuild_ties(struct primary_update *update)
          * was taken, which says nothing about the present. */
         tie.flags &= ~(unsigned)(PRIMARY_KEPT | PRIMARY_RENEWED);
         /* readers_rebuild forgets the lagging replicas. */
-        tie.flags &= ~(unsigned)PRIMARY_LAGGING;
+        tie.flags &= ~(unsigned)READERS_FLAGS;
         primary_tie_list(txn, &tie); /* primary_tie_remove expects a listed tie too. */
         if (fits) {
             primary_tie_put(update, tie);

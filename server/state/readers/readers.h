@@ -4,9 +4,11 @@
 /* Keeps replicas that have fallen behind out of the names for readers (docs/reference/readers.md).
  * Only the Raft leader has the clock that this needs, so it sends each cluster's list of lagging
  * replicas in a command. The state machine combines that list with the instances' checks.
+ * An abandoned timeline needs no clock, so the state machine finds it too (readers_timeline.h).
  *
  * Nothing here writes below FEATURE_LEVEL_0_9, or while primary_follows_lock is off. */
 
+#include "kv/util/feature_level.h"
 #include "server/state/primary/primary_write.h"
 #include "server/state/readers/readers_rule.h"
 
@@ -26,6 +28,7 @@ enum readers_reason {
     READERS_REASON_REPLAY,
     READERS_REASON_DISCONNECTED,
     READERS_REASON_TIMELINE,
+    READERS_REASON_ABANDONED, /* It needs FEATURE_LEVEL_1_4. */
     READERS_REASONS
 };
 /* The names of the reasons in the API, the journal and the metrics. */
@@ -48,6 +51,8 @@ bool readers_lag_next(struct reader *list, struct readers_lag *out);
 struct readers_lag readers_lag_find(struct slice list, struct slice member);
 /* Returns true if the untrusted `list` is well-formed and within the limits. */
 bool readers_list_valid(struct slice list);
+/* Returns the lowest feature level that has all the reasons in a list. */
+enum feature_level readers_list_level(struct slice list);
 /* Returns a cluster's list, which borrows from the transaction. It is empty if there is none. */
 struct slice readers_list_get(struct store_txn *txn, struct slice leader_key);
 
@@ -66,6 +71,10 @@ void readers_finding_apply(const struct primary_write *write,
                            const struct readers_finding *finding);
 
 /* --- instances --- */
+
+/* The flags of a tie that this module decides. A late replica's own instance has PRIMARY_LAGGING,
+ * and one on an abandoned timeline has both. A reader's tie only ever has PRIMARY_NO_READERS. */
+#define READERS_FLAGS (PRIMARY_LAGGING | PRIMARY_NO_READERS)
 
 /* An iterator over the instances of a cluster that the rule concerns. Patroni's own instances come
  * first, and then those of the services that have opted in. It must not be moved during the scan,

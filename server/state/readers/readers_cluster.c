@@ -5,13 +5,16 @@
 
 #include "kv/catalog/instance_view.h"
 #include "server/state/readers/readers_internal.h"
+#include "server/state/readers/readers_timeline.h"
 #include "server/state/tables/catalog_write.h"
+#include "server/state/tables/feature_level.h"
 
 struct instance {
     struct primary_tie tie; /* It borrows from cluster.records. */
     bool opted_in;          /* The tie is a reader's tie. */
     bool serves;            /* The instance is under a name for readers. */
     bool counts;            /* It is its member's first passing instance under that name. */
+    bool abandoned;         /* No name may lead to it, so it counts as failing its checks. */
     enum readers_reason reason;
     struct readers_facts facts;
 };
@@ -23,9 +26,11 @@ struct cluster {
     struct buffer records;
     struct instance *instances;
     size_t count;
-    bool may_change; /* An instance has opted in or is omitted. */
+    /* An instance has opted in or is omitted, or the site's level omits abandoned timelines. */
+    bool may_change;
     /* These borrow from the store, so they are valid until the first write. */
     struct slice list, holder;
+    struct readers_lineage lineage;
 };
 
 /* --- reading --- */
@@ -123,7 +128,6 @@ static void instance_read_facts(const struct cluster *cluster, struct instance *
     struct catalog_service service;
 
     instance->reason = readers_lag_find(cluster->list, tie->member).reason;
-    facts->level = readers_level_of(instance->reason);
     facts->holder = slice_equal(tie->member, cluster->holder);
     facts->mode = READERS_MODE_STALE;
     if (!instance->opted_in) {
@@ -133,7 +137,15 @@ static void instance_read_facts(const struct cluster *cluster, struct instance *
         instance->serves = true;
         facts->mode = readers_mode_of(&service);
     }
-    facts->passes = instance->serves && instance_passes(cluster->txn, tie);
+    /* The list would come a second or two late for a replica that returns. */
+    if (instance->serves &&
+        readers_branch_of(cluster->txn, &cluster->lineage, tie) == READERS_BRANCH_ABANDONED) {
+        instance->reason = READERS_REASON_ABANDONED;
+    }
+    instance->abandoned =
+        instance->serves && !facts->holder && instance->reason == READERS_REASON_ABANDONED;
+    facts->level = readers_level_of(instance->reason);
+    facts->passes = instance->serves && !instance->abandoned && instance_passes(cluster->txn, tie);
 }
 
 /* Fills cluster->instances from cluster->records. Returns store_ok. */
@@ -219,22 +231,34 @@ void readers_announce(const struct primary_update *update, const struct primary_
     catalog_touch_instance(update->txn, update->write->index, tie->node, tie->service);
 }
 
+/* Returns those of READERS_FLAGS that the instance should have. */
+static unsigned instance_flags(const struct instance *instance)
+{
+    if (!instance->abandoned && !(instance->serves && readers_omits(&instance->facts))) {
+        return 0;
+    }
+    if (instance->opted_in) {
+        return PRIMARY_NO_READERS;
+    }
+    /* A late replica only loses its tag, and so stays under the name without one. */
+    return instance->abandoned ? READERS_FLAGS : PRIMARY_LAGGING;
+}
+
 static void instance_store(const struct cluster *cluster, const struct instance *instance)
 {
-    const bool omitted = instance->serves && readers_omits(&instance->facts);
-    const enum primary_flag flag = instance->opted_in ? PRIMARY_NO_READERS : PRIMARY_LAGGING;
+    const unsigned flags = instance_flags(instance);
     struct primary_tie tie = instance->tie;
 
-    if (tie_is(&tie, flag) == omitted) {
+    if ((tie.flags & READERS_FLAGS) == flags) {
         return;
     }
-    tie.flags ^= flag;
+    tie.flags = (tie.flags & ~(unsigned)READERS_FLAGS) | flags;
     if (instance->opted_in) {
         readers_tie_put(cluster->txn, &tie);
     } else {
         primary_tie_put(cluster->update, tie);
     }
-    if (!omitted) {
+    if (flags == 0) {
         readers_announce(cluster->update, &tie, NULL);
     } else if (instance->facts.holder) {
         readers_announce(cluster->update, &tie, "primary");
@@ -246,6 +270,7 @@ static void instance_store(const struct cluster *cluster, const struct instance 
 static void cluster_decide(struct cluster *cluster, struct slice leader_key)
 {
     cluster->holder = readers_holder_get(cluster->txn, leader_key);
+    cluster->lineage = readers_lineage_read(cluster->txn, leader_key, cluster->holder);
     if (!cluster_read_instances(cluster)) {
         return;
     }
@@ -264,6 +289,7 @@ void readers_cluster_update(const struct primary_update *update, struct slice le
     struct primary_key key;
 
     cluster.list = readers_list_get(cluster.txn, leader_key);
+    cluster.may_change = feature_level_get(cluster.txn) >= FEATURE_LEVEL_1_4;
     cluster_copy_ties(&cluster, leader_key);
     if (cluster.count == 0 && cluster.list.size > 0) {
         /* Nothing else would delete the list of a cluster that is gone. */

@@ -3,8 +3,8 @@
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/readers/readers.h"
 
-const char *const readers_reason_names[READERS_REASONS] = {"", "behind", "replay-late",
-                                                           "disconnected", "old-timeline"};
+const char *const readers_reason_names[READERS_REASONS] = {
+    "", "behind", "replay-late", "disconnected", "old-timeline", "abandoned-timeline"};
 
 enum readers_level readers_level_of(enum readers_reason reason)
 {
@@ -64,6 +64,18 @@ bool readers_list_valid(struct slice list)
         count++;
     }
     return !it.failed && count <= READERS_MEMBERS_MAX;
+}
+
+enum feature_level readers_list_level(struct slice list)
+{
+    struct readers_lag lag;
+
+    for (struct reader it = reader_from(list); readers_lag_next(&it, &lag);) {
+        if (lag.reason == READERS_REASON_ABANDONED) {
+            return FEATURE_LEVEL_1_4;
+        }
+    }
+    return FEATURE_LEVEL_0_9;
 }
 
 struct slice readers_list_get(struct store_txn *txn, struct slice leader_key)

@@ -293,10 +293,15 @@ static void follow_checks(struct primary_update *update, struct slice node)
 static void follow_key(struct primary_update *update, struct slice key)
 {
     struct primary_member member;
-    struct slice prefix;
+    struct slice prefix, suffix;
 
     if (patroni_leader_key(key, &prefix)) {
         primary_update_cluster_later(update, key, SLICE_EMPTY);
+    }
+    /* The members' keys, the history and the configuration show which timelines are abandoned. */
+    if (feature_level_get(update->txn) >= FEATURE_LEVEL_1_4 &&
+        patroni_own_key_split(key, &prefix, &suffix)) {
+        primary_update_cluster_later(update, prefix, PATRONI_LEADER);
     }
     /* A check can pass before its member has a key. */
     if (primary_is_member_key(key) && primary_member_find(update->txn, key, &member) &&
@@ -381,6 +386,19 @@ static void rebuild_instances(struct primary_update *update)
     store_visit_end(&visit);
 }
 
+/* The keys still show which timelines are abandoned, also in a cluster without a reader's tie. */
+static void rebuild_clusters(struct primary_update *update)
+{
+    struct primary_scan scan;
+    struct primary_tie tie;
+
+    primary_scan_cluster(&scan, update->txn, SLICE_EMPTY);
+    while (primary_scan_next(&scan, &tie)) {
+        primary_update_cluster_later(update, tie.leader_key, SLICE_EMPTY);
+    }
+    primary_scan_end(&scan);
+}
+
 void readers_rebuild(const struct primary_write *write)
 {
     struct primary_update update = {.write = write, .txn = write->txn};
@@ -390,6 +408,9 @@ void readers_rebuild(const struct primary_write *write)
     delete_records(&update, PRIMARY_RECORD_LAGGING);
     if (readers_is_on(write->txn)) {
         rebuild_instances(&update);
+        if (feature_level_get(write->txn) >= FEATURE_LEVEL_1_4) {
+            rebuild_clusters(&update);
+        }
     }
     primary_update_finish_with(&update, readers_cluster_update);
 }

@@ -280,7 +280,8 @@ def test_doctor_reports_a_diverged_candidate(server):
     _, replica = healthy(server, "diverged")
     replica.report("replica", **REPLICA | {"timeline": 1, "xlog_location": 130 * MIB})
     finds(server, "patroni-lossy-failover patroni-degraded", exactly=False)
-    assert (predicted(replica), problems(replica)) == ("yes yes yes", "not-replicating diverged")
+    wanted = ("yes yes yes", "not-replicating diverged replica-omitted")
+    wait_for("its omission", lambda: (predicted(replica), problems(replica)) == wanted, 90)
     server.put("service/diverged/sync", "{")
     finds(server, "patroni-unknown", exactly=False)
 

@@ -133,7 +133,10 @@ def diverge(member):
 
 
 def test_a_diverged_replica_is_neither_named_nor_green(server):
-    _, current = healthy(server, "shop", proconsul={"max_replica_lag": "1s"})
+    primary, current = healthy(server, "shop", proconsul={"max_replica_lag": "1s"})
+    # A replica that is beyond the primary would lose the name without a tag too.
+    for member, role, report in ((primary, "primary", LEADER), (current, "replica", REPLICA)):
+        member.report(role, **report | {"xlog_location": 200 * MIB})
     diverge(MemberRecords(server, "shop", 3))
     wait_for("the omission", lambda: server.addresses(READERS) == [current.address], 90)
     with Browser(server) as page:

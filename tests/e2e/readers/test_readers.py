@@ -22,7 +22,7 @@ class Cluster:
     """The primary pg1 and the replicas from pg2 on. The limit is 1 s."""
 
     def __init__(self, server, scope, replicas=2, group=None, role="primary", **config):
-        self.server, self.scope = server, scope
+        self.server, self.scope, self.role = server, scope, role
         first = 1 + 10 * (group or 0)
         self.primary = MemberRecords(server, scope, first, role, group=group)
         self.primary.lead()
@@ -47,7 +47,10 @@ class Cluster:
         self.primary.write("kv/%s/status" % self.primary.prefix, optime=self.position)
 
     def diverge(self, member):
-        member.report("replica", **LEADER | {"timeline": 1, "xlog_location": 2 * self.position})
+        """The member stays on an old timeline, but nothing shows that it has abandoned commits."""
+        ahead = LEADER | {"xlog_location": 2 * self.position}
+        self.primary.report(self.role, **ahead)
+        member.report("replica", **ahead | {"timeline": 1})
 
     def define(self, member, service, mode, status="passing"):
         """Registers a service from a file on two ports. Its checks have Patroni's response."""
@@ -125,6 +128,7 @@ def make_clusters(site):
     server = site.servers[0]
     made = {scope: Cluster(server, scope) for scope in ("asked", "modes", "shown", "off", "moved")}
     made |= {scope: Cluster(server, scope) for scope in ("late", "newer", "gone", "promoted")}
+    made["recovered"] = Cluster(server, "recovered")
     made["half"] = Cluster(server, "half", replicas=4)
     made["paused"] = Cluster(server, "paused", pause=True)
     source = {"host": "10.9.0.1"}
@@ -227,6 +231,36 @@ def test_the_mode_chooses_the_last_resort(made):
 
     cluster.define(primary, "mode-primary", "primary", "critical")
     assert responses()[2] == addresses(replicas)
+
+
+def test_no_name_leads_to_an_abandoned_timeline(made):
+    cluster = made["recovered"]
+    server, primary, (rebuilt, stray) = cluster.server, cluster.primary, cluster.replicas
+    cluster.configure(False)
+    for member in (primary, rebuilt, stray):
+        for mode in ("stale", "primary"):
+            cluster.define(member, "after-" + mode, mode)
+    for member in cluster.replicas:
+        member.report("replica", **LEADER | {"timeline": 1})
+    names = ("replica.recovered", "recovered", "after-stale", "after-primary")
+
+    def responses():
+        return [named(server, name + ".service.consul") for name in names]
+
+    assert responses()[0] == addresses(cluster.replicas)
+    assert server.put(primary.prefix + "/history", json.dumps([[1, MIB, "before 2027-01-09"]]))
+    assert responses() == [[], *[[primary.address]] * 3], "an abandoned replica is named"
+    assert listed(server, "/v1/health/service/recovered?passing") == [primary.address]
+    cluster.wait_reasons(pg2="abandoned-timeline", pg3="abandoned-timeline")
+    assert "a recovery or a failover has abandoned" in " ".join(
+        server.cli("status", "recovered", check=False).stdout.split()
+    )
+
+    cluster.advance(rebuilt)
+    cluster.wait_reasons(pg3="abandoned-timeline")
+    wait_named(server, cluster.name, [rebuilt])
+    alone = [rebuilt.address]
+    assert responses() == [alone, addresses([primary, rebuilt]), alone, alone]
 
 
 def test_operators_see_who_is_omitted_why_and_since_when(made):

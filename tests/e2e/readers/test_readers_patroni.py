@@ -166,7 +166,7 @@ def test_a_diverged_former_primary_is_omitted():
             return tags.get("patroni/" + old.name) == ["replica"]
 
         require("the former primary to run as a replica", passes_as_replica)
-        wait_reasons(scene, {old.name: "old-timeline"})
+        wait_reasons(scene, {old.name: "abandoned-timeline"})
         scene.wait_named([other], *NAMES)
 
 

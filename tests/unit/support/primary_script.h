@@ -421,7 +421,7 @@ static void resolve(struct dns_resolver *resolver, struct dns_zone *zone, struct
     struct buffer text = {0};
     struct store_txn txn;
     char question[64];
-    uint64_t seed = 1;
+    uint64_t shuffle = 1;
     size_t count = 0;
 
     (void)snprintf(question, sizeof(question), "%s%spg.service.consul A", tag[0] == '-' ? "" : tag,
@@ -434,7 +434,7 @@ static void resolve(struct dns_resolver *resolver, struct dns_zone *zone, struct
     }
     dns_fixture_print(response,
                       dns_resolver_respond(resolver, zone, &txn, query, size, true,
-                                           DNS_FIXTURE_NOW_S, &seed, response, sizeof(response)),
+                                           DNS_FIXTURE_NOW_S, &shuffle, response, sizeof(response)),
                       &text);
     assert_int_equal(store_read_end(&txn), 0);
     assert_null(strstr(text.data, "SERVFAIL"));
@@ -659,20 +659,40 @@ static void expect_same_in_one_batch(struct run *run)
     assert_int_equal(batched, single);
 }
 
+/* Begins a run on a new store. It must not be moved until run_deinit. */
+static void run_init(struct run *run)
+{
+    *run = (struct run){.store = store_in_memory(),
+                        .config = {.domain = "consul", .datacenter = "dc1"},
+                        .cached = dns_resolver_new(),
+                        .plain = dns_resolver_new()};
+    run->cached->cache = dns_cache_new();
+    run->cached_zone = dns_zone_new(&run->config);
+    run->plain_zone = dns_zone_new(&run->config);
+}
+
+static void run_deinit(struct run *run)
+{
+    dns_zone_free(run->cached_zone);
+    dns_zone_free(run->plain_zone);
+    dns_cache_free(run->cached->cache);
+    dns_resolver_free(run->cached);
+    dns_resolver_free(run->plain);
+    buffer_deinit(&run->command);
+    buffer_deinit(&run->log);
+    buffer_deinit(&run->backup);
+    store_close(run->store);
+}
+
 /* Runs a script on a new store, and fails the test at the first unmet expectation. Borrows
  * `script`. */
-static void primary_script_run(const char *script)
+static inline void primary_script_run(const char *script)
 {
-    struct run run = {.store = store_in_memory(),
-                      .config = {.domain = "consul", .datacenter = "dc1"},
-                      .cached = dns_resolver_new(),
-                      .plain = dns_resolver_new()};
+    struct run run;
     char *text = strdup(script);
     char *rest = text;
 
-    run.cached->cache = dns_cache_new();
-    run.cached_zone = dns_zone_new(&run.config);
-    run.plain_zone = dns_zone_new(&run.config);
+    run_init(&run);
     if (strncmp(text, "old;", strlen("old;")) != 0 &&
         strncmp(text, "stable;", strlen("stable;")) != 0 &&
         strncmp(text, "previous;", strlen("previous;")) != 0) {
@@ -683,15 +703,7 @@ static void primary_script_run(const char *script)
     }
     expect_same_in_one_batch(&run);
     free(text);
-    dns_zone_free(run.cached_zone);
-    dns_zone_free(run.plain_zone);
-    dns_cache_free(run.cached->cache);
-    dns_resolver_free(run.cached);
-    dns_resolver_free(run.plain);
-    buffer_deinit(&run.command);
-    buffer_deinit(&run.log);
-    buffer_deinit(&run.backup);
-    store_close(run.store);
+    run_deinit(&run);
 }
 
 #endif

@@ -27,7 +27,7 @@ chromium-driver fonts-dejavu-core python3-psutil python3-requests python3-aiodns
 mkdocs-material python3-markdown-it jq"
 packages_deep="clang clang-tidy libclang-rt-dev podman podman-compose crun netavark aardvark-dns
 iptables debootstrap git etcd-server etcd-client python3-etcd ansible-core ansible-lint
-openssh-server sudo elfutils libfaketime python3-matplotlib dbus dnf rpm wrk"
+openssh-server sudo elfutils libfaketime python3-matplotlib dbus dnf rpm wrk pgbackrest"
 packages_drivers="python3-sqlalchemy python3-psycopg python3-psycopg-pool python3-asyncpg
 ruby-activerecord ruby-pg default-jdk-headless libpostgresql-jdbc-java libhikaricp-java
 golang-github-lib-pq-dev golang-github-jackc-pgx-v4-dev"

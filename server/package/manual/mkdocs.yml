@@ -88,6 +88,7 @@ nav:
       - how-to/trace-name.md
       - how-to/security.md
       - how-to/maintenance.md
+      - how-to/point-in-time.md
       - how-to/standby-datacenter.md
       - how-to/acl-replication.md
   - Reference:

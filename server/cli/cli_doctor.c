@@ -7,7 +7,7 @@
 #include "server/base/json.h"
 #include "server/cli/cli.h"
 #include "server/cli/core/cli_client.h"
-#include "server/cluster/forward/upstream.h"
+#include "server/cluster/forward/upstream_advice.h"
 
 enum {
     /* A run on a large site can take a minute, and the request may wait for another one. */
@@ -113,13 +113,8 @@ const char *cli_outage_advice(int status)
         return "The agent does not respond. On its host, run `systemctl status proconsul` and\n"
                "`journalctl -u proconsul`. See `proconsul runbook agent-down`.";
     }
-    if (status == CLI_SERVERS_SILENT) {
-        return "The agent is running, but gets no response from the servers. Check them and the\n"
-               "network. See `proconsul runbook no-server`.";
-    }
-    if (status >= 500) {
-        return "The agent is running, but the request has failed. If it cannot reach the\n"
-               "servers, see `proconsul runbook no-server`.";
+    if (status == CLI_SERVERS_SILENT || status >= 500) {
+        return upstream_advise(status >= 500 ? "" : NULL).text;
     }
     return NULL;
 }
@@ -127,6 +122,7 @@ const char *cli_outage_advice(int status)
 int cli_fail_diagnosis(const struct cli_call *call, const char *action, int status,
                        const char *reason)
 {
+    const struct upstream_advice special = upstream_advise(reason);
     const char *advice = cli_outage_advice(status);
     json_t *obstacle = NULL;
 
@@ -136,17 +132,9 @@ int cli_fail_diagnosis(const struct cli_call *call, const char *action, int stat
     if (obstacle != NULL) {
         reason = "the servers have not bootstrapped yet";
         advice = json_string_value(obstacle);
-    } else if (strstr(reason, UPSTREAM_ONLY_CONSUL) != NULL) {
-        reason = "the site's servers run Consul; see docs/how-to/migration.md";
-        advice = "Proconsul's client agent cannot use them. Run Consul's agent on this host until "
-                 "they are migrated.";
-    } else if (strstr(reason, UPSTREAM_AWAITS_SITE) != NULL) {
-        reason = "this agent has no servers, because the new site in their place lacks a Patroni "
-                 "cluster that this host uses";
-        advice = "That site could grant a leader lock that is held. Start the former servers, or\n"
-                 "restore a backup on the new ones. If there is no backup, stop Patroni on all\n"
-                 "hosts, and run `proconsul join ADDRESS` here. The agent's log names the address\n"
-                 "and the clusters. See docs/how-to/recovery.md#agents-that-wait.";
+    } else if (special.reason != NULL) {
+        reason = special.reason;
+        advice = special.text;
     } else if (status == 404 && strstr(reason, CLI_WRONG_PATH) == NULL) {
         reason = "the agent or server that responded runs Consul";
         advice = "Use -http-addr to ask a server that runs Proconsul.";

@@ -341,6 +341,7 @@ def diagnostics(swarm, dice):
         ),
         post("internal/ui/harm/keys", b"x", key=key, **dice.fields(delete="", recurse="", undo="")),
         dice.one(get, delete)("operator/key-history/" + key.replace("leader", "config")),
+        post("internal/ui/names", dice.one(key, key + "\n\n" + key, "").encode()),
         post("internal/ui/harm/services", b"", **dice.fields(id="web", alone="")),
         put("operator/patroni/dismiss", key=key, member=swarm.node(dice)),
         put("operator/patroni/dismiss", key=key, **{"lost-member": swarm.node(dice)}),

@@ -1,7 +1,9 @@
 // Signing in and out. The token is kept in sessionStorage, so it lasts as long as the tab.
 
 import { agent, callApi, currentToken, settings, sleep } from "./api.js";
-import { discardDrafts } from "./editor.js";
+import { ask } from "./changes.js";
+import { discardDrafts, unsaved } from "./editor.js";
+import { h } from "./parts.js";
 
 const RETRY_MS = 3000;
 const [form, field, account, identity, signOut, notice] = [
@@ -36,13 +38,40 @@ function showAccount() {
   form.hidden = signedIn || !settings.ACLs;
   identity.textContent = "Signed in";
   learn("agent/self", (self) => (agent.name = self?.Config?.NodeName ?? agent.name));
-  if (signedIn)
-    learn("acl/token/self", (token) => {
-      identity.textContent = token
-        ? `Signed in as ${token.Description || "the token " + token.AccessorID}`
-        : "The token is no longer valid";
-      form.hidden = Boolean(token);
-    });
+  if (signedIn) identify();
+}
+
+const identify = () =>
+  learn("acl/token/self", (token) => {
+    if (!token) return offerSignIn();
+    const name = token.Description || `the token ${token.AccessorID}`;
+    identity.textContent = `Signed in as ${name}`;
+    form.hidden = true;
+  });
+
+let recheck;
+/** Shows the form for an invalid token. Unlike a sign-out, a new token keeps unsaved text. */
+function offerSignIn() {
+  identity.textContent = "The token is no longer valid";
+  form.hidden = false;
+  // Servers that are starting may not know a valid token yet.
+  recheck ??= setTimeout(() => {
+    recheck = undefined;
+    if (currentToken()) identify();
+  }, RETRY_MS);
+}
+
+/** Returns true unless the user prefers to keep unsaved text. */
+async function maySignOut() {
+  const names = unsaved().map((editor) => h("li", editor.name));
+  const advice = h(
+    "p",
+    "To keep it, cancel. You can then enter another token without signing out.",
+  );
+  return (
+    !names.length ||
+    ask("Sign out, and discard the unsaved text?", "Sign out", h("ul", names), advice)
+  );
 }
 
 /** Returns why `token` cannot be used, or "". */
@@ -72,16 +101,20 @@ export function startAccount(onChange) {
     if (objection) notice.textContent = `Not signed in. ${objection}`;
     else {
       sessionStorage.setItem("token", token);
+      discardDrafts(unsaved());
       changed();
     }
   };
-  signOut.onclick = () => {
+  signOut.onclick = async () => {
+    form.hidden = false;
+    if (!(await maySignOut())) return;
     sessionStorage.removeItem("token");
     discardDrafts();
     changed();
   };
+  addEventListener("token-unknown", ({ detail }) => detail === currentToken() && offerSignIn());
   // The button "Back" can restore a page from before the sign-out.
-  addEventListener("pagehide", discardDrafts);
+  addEventListener("pagehide", () => discardDrafts());
   addEventListener("pageshow", (event) => event.persisted && changed());
   showAccount();
 }

@@ -1,15 +1,28 @@
 // The Services and Nodes pages.
 
-import { escapePath, settings } from "./api.js";
-import { checkTable, checksIn, failuresFirst, isFailing, label, tally, wordsOf } from "./checks.js";
+import { escapePath, quoted, settings } from "./api.js";
+import {
+  CHECK_ROWS,
+  asKnown,
+  checkTable,
+  checksIn,
+  failuresFirst,
+  isFailing,
+  label,
+  tally,
+  wordsOf,
+} from "./checks.js";
 import { story } from "./locks.js";
 import {
   card,
+  count,
   dnsName,
+  firstOf,
   groupBy,
   h,
   link,
   missing,
+  once,
   outdated,
   reason,
   state,
@@ -18,9 +31,10 @@ import {
 import { CLUSTER_SOURCES, mergeClusters, ruling } from "./patroni.js";
 
 const TAGS = 20; // tags whose DNS answers the page of a service shows
+const RECORDS = 8; // addresses shown for one name
 // A pasted text must not exceed the limits of a filter.
 const SEARCHED_WORDS = 4;
-const SEARCHED_LENGTH = 100;
+const SEARCHED_LENGTH = 64;
 
 const idOf = ({ Node, Service }) => `${Node.Node}\0${Service.ID}`;
 const checkIdOf = ({ Node, CheckID }) => `${Node}\0${CheckID}`;
@@ -29,8 +43,13 @@ const addressOf = ({ Node, Service }) => `${Service.Address || Node.Address} por
 /** Returns the source for the services that have an instance whose ID contains the search words.
  * The listing of checks does not name an instance that has none. */
 function servicesByID(view) {
-  const literal = (word) => word.slice(0, SEARCHED_LENGTH).replace(/[$()*+.?[\\\]^{|}]/g, "\\$&");
-  const contains = (word) => `ServiceID matches ${JSON.stringify("(?i)" + literal(word))}`;
+  // The flag (?i) would fail for characters beyond ASCII.
+  const literal = (letter) =>
+    letter === letter.toUpperCase()
+      ? letter.replace(/[$()*+.?[\\\]^{|}]/, "\\$&")
+      : `[${letter}${letter.toUpperCase()}]`;
+  const contains = (word) =>
+    `ServiceID matches ${quoted([...word].slice(0, SEARCHED_LENGTH).map(literal).join(""))}`;
   const filter = () => view.words.slice(0, SEARCHED_WORDS).map(contains).join(" and ");
   return { path: () => filter() && `catalog/services?filter=${encodeURIComponent(filter())}` };
 }
@@ -102,7 +121,7 @@ function lookups(name) {
         .slice(0, 1 + TAGS)
         .map(lookUp),
     );
-    return { instances, answers: new Map(answers) };
+    return { instances, answers: new Map(answers), tags: tags.length };
   }
   // The page shows which of its registered tags DNS hides for an instance.
   return { path: `${path}?stored-tags`, extend };
@@ -117,96 +136,116 @@ function presence({ absent, Checks }) {
   return state("critical", "no");
 }
 
+const records = (named) =>
+  named.length
+    ? firstOf(named, RECORDS, (one) => h("div", addressOf(one)))
+    : state("critical", "no healthy instances" + (settings.ACLs ? " visible to this token" : ""));
+
+const answersCard = (view, { answers, tags }) =>
+  card(
+    outdated ? "DNS answers, as last known" : "Current DNS answers",
+    table(
+      ["Name", "Answer"],
+      [...answers].map(([tag, named]) => [h("code", dnsName(tag, view.name)), records(named)]),
+    ),
+    tags > answers.size && h("p", h("small", `and ${count(tags - answers.size, "more name")}`)),
+  );
+
+/** Completes the instances with the tags that DNS omits, and with the reason. */
+function instancesOf(found, checks, clusters) {
+  const answered = new Map(
+    [...found.answers].map(([tag, named]) => [tag, new Set(named.map(idOf))]),
+  );
+  const expected = new Map(
+    checks?.filter((one) => one.Status === "expected").map((one) => [checkIdOf(one), one]),
+  );
+  const notes = new Map(
+    clusters.flatMap((cluster) =>
+      cluster.Instances.filter((one) => !one.Foreign).map((one) => [
+        `${one.Node}\0${one.ID}`,
+        ruling(cluster, one),
+      ]),
+    ),
+  );
+  return found.instances.map((one) => ({
+    ...one,
+    Checks: failuresFirst(
+      asKnown(one.Checks.map((check) => expected.get(checkIdOf(check)) ?? check)),
+    ),
+    absent: ["", ...(one.Service.Tags ?? [])].filter(
+      (tag) => answered.get(tag)?.has(idOf(one)) === false,
+    ),
+    note: notes.get(idOf(one)),
+  }));
+}
+
+const instanceRow = (one) => [
+  link("nodes", one.Node.Node),
+  one.Service.ID,
+  addressOf(one),
+  one.Service.Tags?.join(", "),
+  [presence(one), one.note && h("div", one.note)],
+  one.Checks.map((check) =>
+    h(
+      "details",
+      { open: isFailing(check) },
+      h("summary", state(check.Status, ""), check.CheckID),
+      h("code", reason(check)),
+    ),
+  ),
+];
+
+function serviceCards(view, found, checks, clusters) {
+  if (!found?.instances.length) return missing("service");
+  const instances = instancesOf(found, checks, clusters);
+  const failing = instances.filter((one) => one.Checks.some(isFailing));
+  return [
+    // The answers for many tags would push the failures off the screen.
+    failing.length > 0 &&
+      card(
+        `Failing instances: ${failing.length} of ${instances.length}`,
+        checkTable(
+          view,
+          failing.flatMap((one) => one.Checks.filter(isFailing)),
+          CHECK_ROWS,
+        ),
+      ),
+    answersCard(view, found),
+    card(
+      "Instances",
+      view.found(
+        failuresFirst(
+          instances.sort((a, b) => b.absent.length - a.absent.length),
+          (one) => one.Checks,
+        ),
+        (one) => [
+          one.Node.Node,
+          one.Service.ID,
+          addressOf(one),
+          one.Service.Tags,
+          one.Checks.map(wordsOf),
+        ],
+        (shown) =>
+          table(["Node", "ID", "Address", "Tags", "In DNS", "Checks"], shown.map(instanceRow)),
+      ),
+    ),
+  ];
+}
+
 export function service(view) {
   const name = escapePath(view.name);
   view.search();
-  view.live(
+  view.liveParts(
     [
       lookups(name),
       `health/checks/${name}?mark-expected`,
       `operator/explain/service/${name}`,
       ...CLUSTER_SOURCES,
     ],
-    (found, checks, response, worst, all) => {
-      if (!found?.instances.length) return [missing("service"), story(view, response)];
-      const answers = [...found.answers];
-      const answered = new Map(answers.map(([tag, named]) => [tag, new Set(named.map(idOf))]));
-      const expected = new Map(
-        checks?.filter((one) => one.Status === "expected").map((one) => [checkIdOf(one), one]),
-      );
-      const notes = new Map(
-        mergeClusters(worst, all).flatMap((cluster) =>
-          cluster.Instances.filter((one) => !one.Foreign).map((one) => [
-            `${one.Node}\0${one.ID}`,
-            ruling(cluster, one),
-          ]),
-        ),
-      );
-      const instances = found.instances.map((one) => ({
-        ...one,
-        Checks: failuresFirst(one.Checks.map((check) => expected.get(checkIdOf(check)) ?? check)),
-        absent: ["", ...(one.Service.Tags ?? [])].filter(
-          (tag) => answered.get(tag)?.has(idOf(one)) === false,
-        ),
-        note: notes.get(idOf(one)),
-      }));
-      const records = (named) => {
-        return named.length
-          ? [
-              named.slice(0, 8).map((one) => h("div", addressOf(one))),
-              named.length > 8 && `and ${named.length - 8} more`,
-            ]
-          : state(
-              "critical",
-              "no healthy instances" + (settings.ACLs ? " visible to this token" : ""),
-            );
-      };
-      return [
-        card(
-          outdated ? "DNS answers, as last known" : "Current DNS answers",
-          table(
-            ["Name", "Answer"],
-            answers.map(([tag, named]) => [h("code", dnsName(tag, view.name)), records(named)]),
-          ),
-        ),
-        card(
-          "Instances",
-          view.found(
-            failuresFirst(
-              instances.sort((a, b) => b.absent.length - a.absent.length),
-              (one) => one.Checks,
-            ),
-            (one) => [
-              one.Node.Node,
-              one.Service.ID,
-              addressOf(one),
-              one.Service.Tags,
-              one.Checks.map(wordsOf),
-            ],
-            (shown) =>
-              table(
-                ["Node", "ID", "Address", "Tags", "In DNS", "Checks"],
-                shown.map((one) => [
-                  link("nodes", one.Node.Node),
-                  one.Service.ID,
-                  addressOf(one),
-                  one.Service.Tags?.join(", "),
-                  [presence(one), one.note && h("div", one.note)],
-                  one.Checks.map((check) =>
-                    h(
-                      "details",
-                      { open: isFailing(check) },
-                      h("summary", state(check.Status, ""), check.CheckID),
-                      h("code", reason(check)),
-                    ),
-                  ),
-                ]),
-              ),
-          ),
-        ),
-        story(view, response),
-      ];
-    },
+    (found, checks, response, worst, all) => [
+      once([found, checks], () => serviceCards(view, found, checks, mergeClusters(worst, all))),
+      story(view, response),
+    ],
   );
 }
 
@@ -257,12 +296,17 @@ function servicesOfNode(view, { Node, Services }, checks) {
 export function node(view) {
   const name = escapePath(view.name);
   view.search();
-  view.live(
+  view.liveParts(
     [`catalog/node/${name}`, `health/node/${name}?mark-expected`, `operator/explain/node/${name}`],
     (found, checks, response) => [
-      found?.Node
-        ? [card("Checks", checkTable(view, checks, 20)), servicesOfNode(view, found, checks ?? [])]
-        : missing("node"),
+      once([found, checks], () =>
+        found?.Node
+          ? [
+              card("Checks", checkTable(view, checks, 20)),
+              servicesOfNode(view, found, checks ?? []),
+            ]
+          : missing("node"),
+      ),
       story(view, response),
     ],
   );

@@ -1,11 +1,10 @@
 // What all writes have in common: the question before them, and the report of their outcome.
 
 import { callApi, escapePath } from "./api.js";
-import { count, h, table } from "./parts.js";
+import { count, h } from "./parts.js";
 
 const NAMED_KEYS = 10; // keys that the question about a directory names
 const BATCH_KEYS = 32; // keys that one transaction deletes
-const SHOWN_LENGTH = 2000; // characters of a value that a question shows
 
 /** Shows a question, and resolves to true if the user presses the button called `verb`. */
 export function ask(question, verb, ...details) {
@@ -31,6 +30,21 @@ export function ask(question, verb, ...details) {
   });
 }
 
+/** Asks for a line of text, and resolves to it, or to "" if the user cancels. */
+export async function askForText(question, verb, value) {
+  const field = h("input", { "aria-label": question, value, spellcheck: "false" });
+  const answered = ask(question, verb, field);
+  field.onkeydown = (event) => {
+    if (event.key !== "Enter") return;
+    event.preventDefault(); // It would also press the button that gets the focus back.
+    field.closest("dialog").close(verb);
+  };
+  field.closest("dialog").querySelector(".danger").className = "";
+  field.focus();
+  field.setSelectionRange(value.length, value.length);
+  return (await answered) ? field.value : "";
+}
+
 // An outcome has a `state`, which is "running", "done", "failed" or "unknown", and a `text`.
 export const running = (text) => ({ state: "running", text });
 export const done = (text) => ({ state: "done", text });
@@ -38,12 +52,12 @@ export const failed = (text) => ({ state: "failed", text });
 const STYLES = { running: "", done: ".done", failed: ".critical", unknown: ".warning" };
 export const drawOutcome = (outcome) => outcome && h("span" + STYLES[outcome.state], outcome.text);
 
-/** Sends a PUT request once, and returns its outcome. `texts` has the sentences for `done`, for
+/** Sends a write once, and returns its outcome. `texts` has the sentences for `done`, for
  * `failed`, and for a `conflict` with the state of the store. */
-export async function write(path, body, texts) {
+export async function write(path, body, texts, method = "PUT") {
   const conflict = failed(`${texts.failed} ${texts.conflict}`);
   try {
-    const { data, found } = await callApi(path, { method: "PUT", body });
+    const { data, found } = await callApi(path, { method, body });
     return found && data !== false ? done(texts.done) : conflict;
   } catch (error) {
     if (error.status === 409 && !error.message.includes("Permission denied")) return conflict;
@@ -71,35 +85,6 @@ export async function review(path, options) {
   // Status 404, as from Consul, must not pass for a review without objections.
   if (!response?.found) throw new Error("Upgrade the servers, which cannot check changes yet.");
   return response.data;
-}
-
-/** Maps the path of each setting in a JSON text to its value. Other texts have no settings. */
-function settingsOf(text) {
-  const flatten = (value, path) =>
-    value?.constructor === Object && Object.keys(value).length
-      ? Object.entries(value).flatMap(([name, inner]) => flatten(inner, [...path, name]))
-      : [[path.join("."), JSON.stringify(value)]];
-  try {
-    return new Map(flatten(JSON.parse(text), []).filter(([path]) => path));
-  } catch {
-    return new Map();
-  }
-}
-
-/** Draws the change of a value: the settings that differ, or else both texts. A text is undefined
- * if the key does not exist. */
-export function drawChange(before, after) {
-  const cell = (text) =>
-    text === undefined
-      ? h("small", "(none)")
-      : h("code", text.length > SHOWN_LENGTH ? text.slice(0, SHOWN_LENGTH) + "…" : text);
-  const [old, updated] = [before, after].map(settingsOf);
-  const rows = [...new Set([...old.keys(), ...updated.keys()])]
-    .filter((path) => old.get(path) !== updated.get(path))
-    .map((path) => [path, cell(old.get(path)), cell(updated.get(path))]);
-  return old.size && updated.size && rows.length
-    ? table(["Setting", "Before", "After"], rows)
-    : table(["Before", "After"], [[cell(before), cell(after)]]);
 }
 
 function askAboutDirectory(directory, entries) {

@@ -2,8 +2,8 @@
 // A run asks every host, so the page does not poll it. It polls only the findings that a server
 // has without asking anyone.
 
-import { callApi, currentToken } from "./api.js";
-import { card, clock, count, h, outdated, problem } from "./parts.js";
+import { callApi, currentToken, now } from "./api.js";
+import { card, clock, count, duration, h, outdated, problem } from "./parts.js";
 
 // Further problems and all notes are folded. A long table of clusters must stay in view.
 const shownOf = (site) => (site?.ClusterCount > 10 ? 2 : 20);
@@ -11,7 +11,10 @@ const LISTED = 100;
 const CLAIM_MS = 3000;
 const RUN_TIMEOUT_MS = 120000;
 const RETRY_MS = 5000;
-const DOCTOR_MINUTES = 10; // All open pages together cause one run per server in this time.
+const DOCTOR_S = 600; // All open pages together cause one run per server in this time.
+// While an audit's problem stands, it is repeated after this time, or later on a large site.
+const RECHECK_S = 20;
+const RECHECK_S_PER_HOST = 0.5;
 const RANKS = { critical: 0, warning: 1, notice: 1, info: 2 };
 // The page follows the status of the Patroni clusters and the critical checks anyway, so it
 // replaces these older findings of the run.
@@ -27,16 +30,22 @@ let latest = {};
 const claim = () => localStorage.setItem("auditing", Date.now());
 const isClaimed = () => Math.abs(Date.now() - localStorage.getItem("auditing")) < CLAIM_MS;
 
-/** Gets a result that is younger than `maxAge`. */
+/** Returns for how many seconds a result is shown before the next run. */
+function lifeOf({ Findings = [], Hosts }) {
+  const stands = Findings.some((one) => !isFollowed(one) && one.Severity !== "info");
+  return stands ? Math.min(DOCTOR_S, Math.max(RECHECK_S, Hosts * RECHECK_S_PER_HOST)) : DOCTOR_S;
+}
+
+/** Gets a result that is younger than `maxAge` seconds. */
 async function run(view, maxAge) {
   const own = Object.assign(latest, { running: true });
   const renewal = setInterval(claim, CLAIM_MS / 3);
   claim();
   try {
-    const { data } = await callApi(`operator/doctor?stale&max_age=${maxAge}`, {
+    const { data } = await callApi(`operator/doctor?stale&max_age=${maxAge}s`, {
       timeoutMs: RUN_TIMEOUT_MS,
     });
-    Object.assign(own, { result: data, error: null, dueMs: Date.now() + DOCTOR_MINUTES * 60000 });
+    Object.assign(own, { result: data, error: null, dueMs: Date.now() + lifeOf(data) * 1000 });
   } catch (error) {
     Object.assign(own, { error: error.message, dueMs: Date.now() + RETRY_MS });
   }
@@ -49,7 +58,7 @@ async function run(view, maxAge) {
 function footer(view) {
   const { Time, Hosts, Clusters } = latest.result ?? {};
   const onclick = () => {
-    run(view, "0s");
+    if (!latest.running) run(view, 0);
     view.redraw();
   };
   return h(
@@ -62,20 +71,26 @@ function footer(view) {
         clock(Time),
         ". ",
       ),
-    latest.running ? h("small", "Auditing the hosts…") : h("button", { onclick }, "Audit now"),
+    h("button", { onclick, "aria-disabled": String(Boolean(latest.running)) }, "Audit now"),
+    latest.running && h("small", " Auditing the hosts…"),
   );
 }
 
 /** Draws the card. `site` is the site's status, or null if it was denied. `current` holds
- * the causes of its problems, and `failing` the checks that fail unexpectedly. */
-export function findingsCard(view, site, current, failing) {
+ * the causes of its problems, and `failing` the checks that fail unexpectedly. These lists are
+ * `complete` once all their responses have arrived. */
+export function findingsCard(view, site, current, failing, complete) {
   const available = Boolean(site);
   const token = currentToken();
   if (latest.token !== token) latest = { token, dueMs: 0 };
   if (available && !outdated && !latest.running && Date.now() >= latest.dueMs && !isClaimed())
-    run(view, latest.result ? `${DOCTOR_MINUTES}m` : "1m");
+    run(view, latest.result ? lifeOf(latest.result) : RECHECK_S);
   const audited = outdated ? [] : (latest.result?.Findings ?? []);
-  const rows = [...current, ...audited.filter((one) => !isFollowed(one))];
+  const note = `The audit saw this ${duration(now() - Date.parse(latest.result?.Time))} ago.`;
+  const rows = [
+    ...current,
+    ...audited.filter((one) => !isFollowed(one)).map((one) => ({ ...one, note })),
+  ];
   const critical = failing.filter((check) => check.Status === "critical").length;
   if (critical)
     rows.push({
@@ -108,6 +123,7 @@ export function findingsCard(view, site, current, failing) {
       "div",
       problems.slice(0, shownOf(site)).map(problem),
       !outdated &&
+        complete &&
         site?.Status === "ok" &&
         Boolean(latest.result?.Findings) &&
         !problems.length &&

@@ -3,14 +3,17 @@
 
 import { escapePath, now } from "./api.js";
 import {
+  addressWith,
   card,
   clock,
+  concealed,
   groupBy,
   h,
   holderOf,
   href,
   link,
   missing,
+  once,
   state,
   table,
   textOf,
@@ -30,13 +33,8 @@ export const HELD = ["internal/ui/locks", "session/list"];
 const rangeOf = (view, otherwise) =>
   Object.hasOwn(RANGES, view.query.get("since")) ? view.query.get("since") : otherwise;
 
-function rangeChoice(view, range) {
-  const onchange = (event) => {
-    location.hash = href("locks", view.name, {
-      ...Object.fromEntries(view.query),
-      since: event.target.value,
-    });
-  };
+function rangeChoice(range) {
+  const onchange = (event) => (location.hash = addressWith({ since: event.target.value }));
   return h(
     "select",
     { "aria-label": "Time range", onchange },
@@ -221,7 +219,7 @@ export function locks(view) {
       );
     },
   };
-  view.search(rangeChoice(view, range));
+  view.search(rangeChoice(range));
   view.live([journal, ...HELD], (changes, held, sessions) => {
     const byID = new Map((sessions ?? []).map((session) => [session.ID, session]));
     const holders = new Map(
@@ -251,7 +249,11 @@ export function locks(view) {
     );
     return view.found(
       listed,
-      (one) => [one.key, one.spans.map((span) => [span.Holder, span.Node])],
+      (one) => [
+        one.key,
+        one.spans.map((span) => [span.Holder, span.Node]),
+        clusters.get(one.key)?.map((entry) => [entry.Key, entry.Key !== one.key && textOf(entry)]),
+      ],
       (shown) => {
         const steady = shown.filter((one) => !one.ends.length);
         return [
@@ -284,17 +286,14 @@ const incident = ({ Time, Summary, Reason, Steps = [] }) =>
 
 /** Draws the events of an explanation, newest first. */
 export function story(view, response) {
-  const address = (id) =>
-    location.hash.split("?")[0] +
-    "?" +
-    new URLSearchParams({ ...Object.fromEntries(view.query), at: id });
+  if (response === undefined) return once([response]);
   const draw = (event) =>
     h(
       ["lock-lost", "former-primary-silent"].includes(event.Entry.Kind)
         ? "article.event.lost"
         : "article.event",
       { "aria-current": String(event.Entry.ID) === view.query.get("at") },
-      h("a", { href: address(event.Entry.ID) }, clock(event.Time)),
+      h("a", { href: addressWith({ at: event.Entry.ID }) }, clock(event.Time)),
       h(
         "div",
         h("p", event.Advice ? h("strong", event.Summary) : event.Summary),
@@ -314,7 +313,7 @@ export function story(view, response) {
     incidents.length > 0 && card("Incidents", incidents.map(incident).reverse()),
     card(
       "History",
-      events.length ? events.map(draw).reverse() : table([], []),
+      events.length ? events.map(draw).reverse() : response ? table([], []) : concealed(),
       response?.Truncated && h("p", "See /v1/operator/journal for earlier events."),
     ),
   ];
@@ -323,8 +322,8 @@ export function story(view, response) {
 export function lock(view) {
   const key = view.name;
   const range = rangeOf(view, "720h");
-  view.root.append(h("div.tools", rangeChoice(view, range)));
-  view.live(
+  view.root.append(h("div.tools", rangeChoice(range)));
+  view.liveParts(
     [`operator/explain/key/${escapePath(key)}?since=${range}`, HELD[0]],
     (response, held) => {
       const { Spans = [], Events = [] } = response ?? {};
@@ -340,26 +339,28 @@ export function lock(view) {
       const Session = held?.find((entry) => entry.Key === key)?.Session;
       const hidden = Session &&
         !Spans.at(-1)?.Holder && { Current: true, Holder: Session, Session };
-      if (!response) return missing("lock");
+      if (!response) return once([response], () => missing("lock"));
       return [
-        h(
-          "section.lock",
+        once([held], () =>
           h(
-            "div",
-            heldBy(hidden || Spans.at(-1)),
-            band(
-              key,
-              Spans,
-              marks,
-              startOf(
+            "section.lock",
+            h(
+              "div",
+              heldBy(hidden || Spans.at(-1)),
+              band(
+                key,
+                Spans,
+                marks,
+                startOf(
+                  range,
+                  Events.map((event) => event.Time),
+                ),
                 range,
-                Events.map((event) => event.Time),
               ),
-              range,
+              legend(),
             ),
-            legend(),
+            members(key, held ?? []),
           ),
-          members(key, held ?? []),
         ),
         story(view, response),
         card(

@@ -3,11 +3,25 @@
 import { startAccount } from "./account.js";
 import { callApi, datacenter, settings, sleep, watchAgent } from "./api.js";
 import { node, nodes, service, services } from "./catalog.js";
-import { checkTable, checksIn, isFailing } from "./checks.js";
+import { CHECK_ROWS, checkTable, checksIn, isFailing } from "./checks.js";
 import { findingsCard } from "./doctor.js";
 import { key, keys, session, sessions } from "./keys.js";
 import { lock, locks } from "./locks.js";
-import { card, causesOf, clock, h, href, link, size, table } from "./parts.js";
+import { namesOf } from "./names.js";
+import { STATUS } from "./outage.js";
+import {
+  card,
+  causesOf,
+  clock,
+  concealed,
+  h,
+  href,
+  latestOf,
+  link,
+  once,
+  size,
+  table,
+} from "./parts.js";
 import {
   CLUSTER_SOURCES,
   clusterPage,
@@ -17,15 +31,68 @@ import {
   problemsOf,
 } from "./patroni.js";
 import { preloadRunbooks, runbook } from "./runbook.js";
-import { STATUS, clusterTable, isPresent, serverRole, statusCard } from "./status.js";
+import { clusterTable, isPresent, serverRole, statusCard } from "./status.js";
 import { View } from "./view.js";
 
-const CHECK_ROWS = 5; // More would push the clusters out of view.
+const LOSSES = 10; // lost locks that the Overview lists
 const RETRY_MS = 3000;
+
+const serverRow = (server) => [
+  link("nodes", server.Name),
+  serverRole(server),
+  h("span.address", server.Address),
+  ...(server.Heard && server.Version
+    ? [
+        server.Version,
+        server.AppliedIndex,
+        server.SyncMicroseconds ? `${(server.SyncMicroseconds / 1000).toFixed(2)} ms` : "",
+        size(server.StateBytes),
+        size(server.DiskFreeBytes),
+      ]
+    : []),
+];
+
+const serversCard = (servers) =>
+  card(
+    "Servers",
+    servers
+      ? table(
+          [
+            "Server",
+            "Role",
+            "Address",
+            "Version",
+            "Applied index",
+            "Sync time",
+            "Data size",
+            "Disk free",
+          ],
+          servers.map(serverRow),
+        )
+      : concealed(),
+  );
+
+function lossesCard(entries) {
+  const lost = (entries ?? []).filter((entry) => !entry.Key.includes("/members/"));
+  return card(
+    latestOf("Locks lost in the last 24 hours", lost, LOSSES),
+    table(
+      ["Time", "Lock", "Lost by"],
+      lost
+        .slice(-LOSSES)
+        .reverse()
+        .map((entry) => [
+          clock(entry.Time),
+          h("a", { href: href("locks", entry.Key, { at: entry.ID }) }, entry.Key),
+          entry.SessionName ?? entry.Node,
+        ]),
+    ),
+  );
+}
 
 function overview(view) {
   view.search();
-  view.live(
+  view.liveParts(
     [
       STATUS,
       "operator/vitals",
@@ -33,12 +100,11 @@ function overview(view) {
       // A search also covers the passing checks.
       { path: () => checksIn(view.words.length ? "any" : "warning") },
       "operator/journal?kind=lock-lost&since=24h",
+      namesOf(() => view.shownClusters ?? []),
       ...CLUSTER_SOURCES,
     ],
-    (site, vitals, critical, others, lost, worst, all) => {
-      const servers = (vitals ?? []).sort(
-        (a, b) => a.Heard - b.Heard || a.Name.localeCompare(b.Name),
-      );
+    (site, servers, critical, others, lost, names, worst, all) => {
+      servers?.sort((a, b) => a.Heard - b.Heard || a.Name.localeCompare(b.Name));
       const clusters = mergeClusters(worst, all);
       const checks = [
         ...(critical ?? []).filter(isFailing),
@@ -49,61 +115,26 @@ function overview(view) {
       const problems = site?.Problems
         ? causesOf(site.Problems).map((one) => ({ ...one, current: isPresent(site) }))
         : problemsOf(clusters);
+      const complete = ![critical, others, worst, all].includes(undefined);
       return [
-        site?.Clusters && statusCard(site, servers),
-        findingsCard(view, site, [...problems, ...clusters.flatMap(downReplicas)], failing),
+        site?.Clusters && statusCard(site, servers ?? []),
+        once([site], () =>
+          findingsCard(
+            view,
+            site,
+            [...problems, ...clusters.flatMap(downReplicas)],
+            failing,
+            complete,
+          ),
+        ),
         shown.length > 0 &&
           card(
             view.words.length ? "Checks" : "Failing checks",
             checkTable(view, shown, CHECK_ROWS),
           ),
-        clusterTable(view, site, clusters),
-        card(
-          "Servers",
-          table(
-            [
-              "Server",
-              "Role",
-              "Address",
-              "Version",
-              "Applied index",
-              "Sync time",
-              "Data size",
-              "Disk free",
-            ],
-            servers.map((server) => [
-              link("nodes", server.Name),
-              serverRole(server),
-              h("span.address", server.Address),
-              ...(server.Heard && server.Version
-                ? [
-                    server.Version,
-                    server.AppliedIndex,
-                    server.SyncMicroseconds
-                      ? `${(server.SyncMicroseconds / 1000).toFixed(2)} ms`
-                      : "",
-                    size(server.StateBytes),
-                    size(server.DiskFreeBytes),
-                  ]
-                : []),
-            ]),
-          ),
-        ),
-        card(
-          "Locks lost in the last 24 hours",
-          table(
-            ["Time", "Lock", "Lost by"],
-            (lost ?? [])
-              .filter((entry) => !entry.Key.includes("/members/"))
-              .slice(-10)
-              .reverse()
-              .map((entry) => [
-                clock(entry.Time),
-                h("a", { href: href("locks", entry.Key, { at: entry.ID }) }, entry.Key),
-                entry.SessionName ?? entry.Node,
-              ]),
-          ),
-        ),
+        clusterTable(view, site, clusters, names),
+        once([servers], () => serversCard(servers)),
+        once([lost], () => lossesCard(lost)),
       ];
     },
   );
@@ -170,7 +201,10 @@ async function offerDatacenters() {
   select.onchange = () => {
     const dc = select.value;
     select.value = datacenter; // The user may decide to stay for unsaved text.
-    location.search = dc === settings.Datacenter ? "" : new URLSearchParams({ dc });
+    const address = new URL(location);
+    if (dc === settings.Datacenter) address.searchParams.delete("dc");
+    else address.searchParams.set("dc", dc);
+    location.assign(address);
   };
   select.hidden = names.length < 2;
   document.getElementById("datacenter").hidden = !select.hidden;

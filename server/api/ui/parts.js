@@ -1,15 +1,17 @@
 // Building blocks for the views: DOM helpers, and the elements that several pages draw.
 // Untrusted text is never parsed as HTML. The Content-Security-Policy enforces this.
 
-import { datacenter, escapePath, settings } from "./api.js";
+import { datacenter, escapePath, localTime, settings } from "./api.js";
 
 const EFFECTS = 8; // effects shown for one cause, such as a host with members of many clusters
 
 /** True while the page has no current data. It must then claim nothing about the present. */
 export let outdated = false;
-/** True while responses fail or are overdue. Without a leader, a page is outdated but answered. */
+/** True while the status fails or is overdue. Without a leader, a page is outdated but answered. */
 export let unanswered = false;
-export const setFreshness = (state) => ({ outdated, unanswered } = state);
+/** True if the token may not read some of the page's data. */
+export let restricted = false;
+export const setFreshness = (state) => ({ outdated, unanswered, restricted } = state);
 
 /** Creates an element, as in h('a.lost', {href}, 'text'). Arrays of children are flattened, and
  * null, undefined and false are skipped. */
@@ -51,15 +53,41 @@ export function patch(old, updated) {
 
 export const href = (view, name, query) =>
   `#/${view}/${escapePath(name)}${query ? "?" + new URLSearchParams(query) : ""}`;
+/** Returns the address of the present page with some parameters changed. */
+export function addressWith(changes) {
+  const [, path, query] = location.hash.match(/^([^?]*)\??(.*)/);
+  const kept = Object.fromEntries(new URLSearchParams(query));
+  return `${path.length > 2 ? path : "#/overview"}?${new URLSearchParams({ ...kept, ...changes })}`;
+}
 export const link = (view, name, text = name) => h("a", { href: href(view, name) }, text);
 export const card = (title, ...children) => h("section", title && h("h2", title), children);
 /** The API does not say which of the two is true, so that a token cannot find out hidden names. */
 export const missing = (noun) =>
   card(null, `This ${noun} does not exist, or the token may not read it.`);
+/** Stands for a value that the token may not read. */
+export const concealed = (text = "hidden from this token") => h("small.concealed", text);
+/** Draws a part of a page once the `responses` that it needs have arrived. */
+export const once = (responses, draw) =>
+  responses.includes(undefined)
+    ? h("p", h("small", outdated ? "No data has arrived." : "Loading…"))
+    : draw();
+/** Draws the first `limit` items, and counts the others. */
+export const firstOf = (items, limit, draw) => [
+  items.slice(0, limit).map((item) => draw(item)),
+  items.length > limit &&
+    h("div", h("small", `and ${(items.length - limit).toLocaleString("en")} more`)),
+];
+/** Returns a card's title, which says so if the card has only the latest `limit` of the items. */
+export const latestOf = (title, items, limit) =>
+  items.length > limit
+    ? `${title} (the latest ${limit} of ${items.length.toLocaleString("en")})`
+    : title;
+/** Draws a report that may no longer be true. */
+export const was = (text) =>
+  h("span.state.unknown", "unknown ", text && h("small", `(was ${text})`));
 /** Draws a status in its colour. Without current data, nothing counts as passing. */
 export function state(status, text = status) {
-  if (outdated && status === "passing")
-    return h("span.state.unknown", "unknown ", text && h("small", `(was ${text})`));
+  if (outdated && status === "passing") return was(text);
   const known = ["passing", "critical", "unknown", "expected"].includes(status);
   return h("span.state." + (known ? status : "warning"), text);
 }
@@ -81,6 +109,8 @@ export function manualLink(target, text) {
 export const withLinks = (text = "") =>
   text.split(/(`[^`]*`|docs\/[\w/-]+\.md(?:#[\w-]+)?)/).map((part, at) => {
     if (at % 2 === 0) return part;
+    const [, runbook] = part.match(/^`proconsul runbook ([a-z-]+)`$/) ?? [];
+    if (runbook) return link("runbooks", runbook, h("code", part.slice(1, -1)));
     return part.startsWith("`") ? h("code", part.slice(1, -1)) : manualLink(part);
   });
 
@@ -95,7 +125,16 @@ export function causesOf(problems) {
 }
 /** Draws a result of causesOf. Advice from old data may do harm, so an outdated page shows it only
  * if the problem is `current`. */
-export const problem = ({ Severity, Text, Summary, Advice, Runbook, effects = [], current }) =>
+export const problem = ({
+  Severity,
+  Text,
+  Summary,
+  Advice,
+  Runbook,
+  effects = [],
+  current,
+  note,
+}) =>
   h(
     "p.problem",
     h("strong." + Severity, Text ?? Summary),
@@ -106,15 +145,14 @@ export const problem = ({ Severity, Text, Summary, Advice, Runbook, effects = []
       .map((one) => h("span.effect", "Effect: ", one.Summary, " ", one.Detail)),
     effects.length > EFFECTS &&
       h("span.effect", `And ${count(effects.length - EFFECTS, "more effect")}.`),
+    note && h("small.note", note),
     Runbook && h("small.runbook", "Runbook: ", manualLink(Runbook)),
   );
-const zones = new Intl.DateTimeFormat("en", { timeZoneName: "longOffset" });
-/** Draws a time in the browser's zone, as in "2026-01-31 13:00:00 UTC+01:00". */
-export function clock(time) {
-  const date = new Date(time);
-  const offset = isNaN(date) ? "" : zones.format(date).replace(/.*GMT(\+00:00)?/, "");
-  // The Swedish locale formats dates as in ISO 8601.
-  return h("time", `${date.toLocaleString("sv")} UTC${offset}`);
+export const clock = (time) => h("time", localTime(time));
+export function duration(ms) {
+  const seconds = Math.max(0, Math.round(ms / 1000));
+  if (seconds < 120) return `${seconds} s`;
+  return seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`;
 }
 export const count = (number, noun) =>
   `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
@@ -162,12 +200,17 @@ export function groupBy(items, keyOf) {
   return groups;
 }
 
+export const bytesOf = (entry) =>
+  Uint8Array.from(atob(entry.Value ?? ""), (letter) => letter.charCodeAt(0));
+
 /** Returns the value of a KV entry as a string, or null if it is not valid UTF-8. */
 export function textOf(entry) {
   try {
-    const bytes = Uint8Array.from(atob(entry.Value ?? ""), (letter) => letter.charCodeAt(0));
-    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytesOf(entry));
   } catch {
     return null;
   }
 }
+
+/** Returns the text of a KV entry, or else its value in base64. A missing key gives undefined. */
+export const valueOf = (entry) => entry.Key && (textOf(entry) ?? entry.Value);

@@ -1,22 +1,28 @@
 // The page of one Patroni cluster: who holds its leader lock, and whom DNS names as primary.
 
-import { escapePath } from "./api.js";
+import { escapePath, quoted } from "./api.js";
 import { ask, write } from "./changes.js";
+import { checksIn, failedNodes } from "./checks.js";
 import { story } from "./locks.js";
+import { PRIMARY_TAGS, drawNames, namesOf } from "./names.js";
 import {
   card,
   causesOf,
   clock,
+  concealed,
   dnsName,
+  firstOf,
   groupBy,
   h,
   link,
   missing,
+  once,
   outdated,
   problem,
   reason,
   state,
   table,
+  was,
   withLinks,
 } from "./parts.js";
 
@@ -42,35 +48,31 @@ const troubles = (cluster) => causesOf(cluster.Problems).filter((one) => one.Sev
 /** Returns the replicas that are down but no warning yet, in the form of problems. */
 export const downReplicas = (cluster) =>
   (cluster.DownReplicas ?? []).map((one) => ({ ...one, Severity: "notice" }));
-// The manual uses "master", which every version of Patroni registers.
-const PRIMARY_TAGS = ["master", "primary", "standby-leader"];
 
-/** Returns the DNS name of an instance under the first of `tags` that it has, or its plain name. */
-const nameInDNS = ({ Tags, Service }, tags) =>
+/** Returns the DNS name under which an instance is the primary. */
+const nameInDNS = ({ Tags, Service }) =>
   dnsName(
-    tags.find((tag) => Tags?.some((own) => own.toLowerCase() === tag)),
+    PRIMARY_TAGS.find((tag) => Tags?.some((own) => own.toLowerCase() === tag)),
     Service,
   );
 
-/** Returns the DNS names of a cluster's `primary` and of its `replicas`. Each is a Map from the
- * name to its service. A service in a file may be for replicas without having the tag. */
-export function dnsNamesOf({ Instances }) {
-  const own = Instances.filter((one) => !one.Foreign);
-  const leading = own.filter((one) => one.Primary || one.Omitted);
-  const names = (instances, tags) =>
-    new Map(instances.map((one) => [nameInDNS(one, tags), one.Service]));
-  const forReplicas = (one) =>
-    nameInDNS(one, ["replica"]) !== nameInDNS(one, []) ||
-    (nameInDNS(one, PRIMARY_TAGS) === nameInDNS(one, []) &&
-      !leading.some(({ Service }) => Service === one.Service));
-  return {
-    primary: names(
-      own.filter((one) => one.Primary),
-      PRIMARY_TAGS,
-    ),
-    replicas: names(own.filter(forReplicas), ["replica"]),
-  };
+/** Adds `silent`, the names of the members whose keys may be old. A key and a lock outlast their
+ * host until the session expires. */
+function withSilence(cluster, checks) {
+  const failed = failedNodes(checks);
+  const silent = new Set(
+    cluster.Members.filter((one) => failed.has(one.Node)).map((one) => one.Name),
+  );
+  if (["primary-down", "primary-unreachable"].includes(cluster.Prediction?.Commits.Reason))
+    silent.add(cluster.Holder);
+  // A replica notices only after a timeout that its source has gone.
+  const Members = cluster.Members.map((one) =>
+    one.Streaming && silent.has(cluster.Holder) ? { ...one, Streaming: undefined } : one,
+  );
+  return { ...cluster, Members, silent };
 }
+/** Returns the status for a good fact that depends on the lock's holder. */
+const goodUnlessSilent = ({ silent, Holder }) => (silent.has(Holder) ? "unknown" : "passing");
 
 /** Draws the severity of the site or of a cluster. Servers before 1.2 give none for a cluster. */
 export function severity(name = "unknown", text = name) {
@@ -131,7 +133,7 @@ function formerPrimary(cluster, { Name, Address, Since, Reporting }) {
 function dnsState(cluster, instance) {
   const wrong = instance.Foreign || (instance.Member && instance.Member !== cluster.Holder);
   const role = instance.Tags?.includes("standby-leader") ? "standby leader" : "primary";
-  if (instance.Primary) return state(wrong ? "critical" : "passing", role);
+  if (instance.Primary) return state(wrong ? "critical" : goodUnlessSilent(cluster), role);
   // The server lists only the checks that keep the instance out of DNS.
   if (instance.Checks.length) return state("critical", "fails a check");
   if (instance.StaleClaim) return state("warning", "omitted");
@@ -165,21 +167,34 @@ function reportCells(
   { Role, State, Down, Timeline = "unknown", Streaming, Lag = "unknown" },
   holds,
   former,
+  silent,
 ) {
+  const report = `${Role || "?"}, ${State || "?"}`;
+  if (silent && !former && !Down && State === "running")
+    return [
+      [state("warning", "not responding"), h("div", was(report))],
+      Timeline,
+      !holds && state("unknown"),
+      !holds && "unknown",
+    ];
   const streaming = STREAMING.get(Streaming);
   let status = holds ? "passing" : streaming[0];
   if (!["running", "streaming"].includes(State)) status = "warning";
   if (Down) status = "warning";
   if (former) status = "critical";
   return [
-    state(status, `${Role || "?"}, ${State || "?"}${Down ? " (down)" : ""}`),
+    state(status, report + (Down ? " (down)" : "")),
     Timeline,
     !holds && state(...streaming),
-    !holds && Lag,
+    !holds && (Down && Lag !== "unknown" ? was(Lag) : Lag),
   ];
 }
 
-function memberRows({ Holder, Members, Instances, FormerPrimaries, LostMembers = [] }, dns) {
+function memberRows(
+  { Holder, Members, Instances, FormerPrimaries, LostMembers = [], silent },
+  dns,
+  hidden,
+) {
   const instances = groupBy(
     Instances.filter((one) => !isStandby(one)),
     who,
@@ -190,6 +205,7 @@ function memberRows({ Holder, Members, Instances, FormerPrimaries, LostMembers =
   const fails = (name) =>
     Boolean(
       !members.has(name) ||
+      silent.has(name) ||
       members.get(name).Down ||
       members.get(name).Streaming === false ||
       instances.get(name)?.some((one) => one.Checks.length),
@@ -210,22 +226,23 @@ function memberRows({ Holder, Members, Instances, FormerPrimaries, LostMembers =
           ? state("critical", "not reporting")
           : state("warning", "not a member");
       const report = member
-        ? reportCells(member, name === Holder, formers.has(name))
+        ? reportCells(member, name === Holder, formers.has(name), silent.has(name))
         : [absence, "", "", ""];
-      return [name, node ? link("nodes", node) : "", ...report, own.map(dns)];
+      const where = node ? link("nodes", node) : member && concealed();
+      return [name, where, ...report, hidden && !own.length ? concealed() : own.map(dns)];
     });
 }
 
-function fence({ State, Description, Needed }) {
-  const level = State === "fenced" ? "passing" : Needed ? "warning" : "unknown";
+function fence({ State, Description, Needed }, good) {
+  const level = State === "fenced" ? good : Needed ? "warning" : "unknown";
   return [state(level, State), " ", Description];
 }
 
-function earlyFailover({ State, DelayMillis, Description }) {
+function earlyFailover({ State, DelayMillis, Description }, good) {
   if (State === "off") return h("small", "off");
   return [
     State === "armed"
-      ? state("passing", `armed, ${DelayMillis / 1000} s`)
+      ? state(good, `armed, ${DelayMillis / 1000} s`)
       : state("warning", "not armed"),
     " ",
     Description,
@@ -246,7 +263,7 @@ const prediction = (answers = {}) =>
     ),
   ]);
 
-function clusterCard(cluster) {
+function clusterCard(cluster, names) {
   const {
     LeaderKey,
     Holder,
@@ -265,18 +282,31 @@ function clusterCard(cluster) {
   const synchronous = Members.filter((member) => member.Synchronous)
     .map((member) => member.Name)
     .join(", ");
-  const rows = memberRows(cluster, (instance) => dnsOf(cluster, instance));
-  const { replicas } = dnsNamesOf(cluster);
+  const hidden = Problems.some((one) => one.Reason === "hidden");
+  const rows = memberRows(cluster, (instance) => dnsOf(cluster, instance), hidden);
+  const good = goodUnlessSilent(cluster);
   return card(
     [`Patroni cluster ${nameOf(cluster)}: `, severity(cluster.Severity)],
     [...causesOf(Problems), ...downReplicas(cluster)].map(problem),
-    FormerPrimaries.slice(0, 10).map((former) => formerPrimary(cluster, former)),
+    firstOf(FormerPrimaries, 10, (former) => formerPrimary(cluster, former)),
     Problems.some((one) => one.Reason === "no-replica") &&
       h(
         "p",
         h("strong.warning", "No replica has a member key."),
         " ",
         dismissal(cluster, "Is this cluster meant to have only one member?", { "no-replica": "" }),
+      ),
+    has("shared-system-id") &&
+      h(
+        "p",
+        h("strong.warning", "Another cluster has the same system identifier."),
+        " ",
+        dismissal(
+          cluster,
+          `Is ${nameOf(cluster)} an intended copy of the other cluster? Dismiss the warning only ` +
+            "on the copy, and only if no application takes the two for one database.",
+          { clone: "" },
+        ),
       ),
     h(
       "dl",
@@ -285,7 +315,7 @@ function clusterCard(cluster) {
         "dd",
         Holder === undefined
           ? state("critical", "nobody")
-          : [state("passing", Holder), HolderNode && [" on ", link("nodes", HolderNode)]],
+          : [state(good, Holder), HolderNode && [" on ", link("nodes", HolderNode)]],
       ),
       h("dt", "Primary in DNS"),
       h(
@@ -293,25 +323,20 @@ function clusterCard(cluster) {
         named.map((one) =>
           h(
             "div",
-            state(has("no-primary", "wrong-name", "shared-name") ? "warning" : "passing", who(one)),
+            state(has("no-primary", "wrong-name", "shared-name") ? "warning" : good, who(one)),
             ` at ${one.Address} port ${one.Port}, as `,
-            link("services", one.Service, nameInDNS(one, PRIMARY_TAGS)),
+            link("services", one.Service, nameInDNS(one)),
           ),
         ),
-        Problems.some((one) => one.Reason === "hidden")
+        hidden
           ? h("small", "This token may not read all instances.")
           : !named.length &&
               (Instances.length || has("not-in-dns")
                 ? state("critical", "nobody")
                 : h("small", "Unknown. No service is tied to this cluster.")),
       ),
-      replicas.size > 0 && [
-        h("dt", "Replicas in DNS"),
-        h(
-          "dd",
-          [...replicas].map(([name, service]) => h("div", link("services", service, name))),
-        ),
-      ],
+      h("dt", "Names in DNS"),
+      h("dd", drawNames(names, LeaderKey, true)),
       prediction(cluster.Prediction),
       Paused && [
         h("dt", "Failover"),
@@ -323,7 +348,14 @@ function clusterCard(cluster) {
       ],
       SynchronousMode && [
         h("dt", "Sync standby"),
-        h("dd", synchronous ? state("passing", synchronous) : state("warning", "none")),
+        h(
+          "dd",
+          synchronous
+            ? state(cluster.silent.size ? "unknown" : "passing", synchronous)
+            : hidden
+              ? concealed("none, or hidden from this token")
+              : state("warning", "none"),
+        ),
       ],
       cluster.LaggingReplicas?.length > 0 && [
         h("dt", "Readers"),
@@ -334,8 +366,8 @@ function clusterCard(cluster) {
           ),
         ),
       ],
-      Fence && [h("dt", "Fence"), h("dd", fence(Fence))],
-      EarlyFailover && [h("dt", "Early failover"), h("dd", earlyFailover(EarlyFailover))],
+      Fence && [h("dt", "Fence"), h("dd", fence(Fence, good))],
+      EarlyFailover && [h("dt", "Early failover"), h("dd", earlyFailover(EarlyFailover, good))],
     ),
     rows.length > 0 &&
       table(["Member", "Node", "Patroni reports", "Timeline", "Streaming", "Lag", "DNS"], rows),
@@ -344,11 +376,18 @@ function clusterCard(cluster) {
 }
 
 export function clusterPage(view) {
-  const filter = new URLSearchParams({ filter: `LeaderKey == ${JSON.stringify(view.name)}` });
-  view.live(
-    [`${CLUSTERS}?${filter}`, `operator/explain/key/${escapePath(view.name)}`],
-    (found, response) => [
-      found?.length ? clusterCard(found[0]) : missing("cluster"),
+  const filter = new URLSearchParams({ filter: `LeaderKey == ${quoted(view.name)}` });
+  view.liveParts(
+    [
+      `${CLUSTERS}?${filter}`,
+      checksIn("critical"),
+      namesOf(() => [view.name]),
+      `operator/explain/key/${escapePath(view.name)}`,
+    ],
+    (found, checks, names, response) => [
+      once([found, checks], () =>
+        found?.length ? clusterCard(withSilence(found[0], checks), names) : missing("cluster"),
+      ),
       story(view, response),
     ],
   );

@@ -1,16 +1,16 @@
 // The parts of the Overview page that show the same as `proconsul status`.
 
 import { wordsOf } from "./checks.js";
-import { card, h, link, outdated, state, table, unanswered } from "./parts.js";
-import { dnsNamesOf, nameOf, severity } from "./patroni.js";
-
-/** The API path of the site's status. */
-export const STATUS = "operator/status";
+import { drawNames } from "./names.js";
+import { card, dnsName, h, link, outdated, state, table, unanswered } from "./parts.js";
+import { nameOf, severity } from "./patroni.js";
 
 const STATUSES = ["critical", "warning", "unknown", "paused", "standby", "ok"];
 const newestFirst = (time) => -(Date.parse(time) || 0);
-const dnsNames = (cluster) =>
-  Object.values(dnsNamesOf(cluster)).flatMap((names) => [...names.keys()]);
+const dnsNames = ({ Instances }) =>
+  Instances.flatMap(({ Tags, Service }) =>
+    ["", ...(Tags ?? [])].map((tag) => dnsName(tag, Service)),
+  );
 // Maps each column to the value by which it sorts a cluster.
 const COLUMNS = new Map(
   Object.entries({
@@ -42,7 +42,7 @@ function withRow(cluster) {
   return { ...cluster, Severity, Row };
 }
 
-function row(cluster) {
+function row(cluster, names) {
   const { LeaderKey, Severity, Row } = cluster;
   return [
     link("clusters", LeaderKey, nameOf(cluster)),
@@ -51,7 +51,7 @@ function row(cluster) {
     Row.Since,
     cluster.DownReplicas ? state("warning", Row.Replicas.join(", ")) : Row.Replicas.join(", "),
     Row.LastChange,
-    dnsNames(cluster).map((name) => h("code.name", name)),
+    drawNames(names, LeaderKey),
   ];
 }
 
@@ -86,8 +86,9 @@ function heading(view, name) {
   );
 }
 
-/** Draws all clusters as one table, by default with the problems first. `site` may be null. */
-export function clusterTable(view, site, clusters) {
+/** Draws all clusters as one table, by default with the problems first. `site` may be null. Sets
+ * `view.shownClusters` to the leader keys whose `names` it needs. */
+export function clusterTable(view, site, clusters, names) {
   const listed = site?.Clusters ?? [];
   const keys = new Set(listed.map((cluster) => cluster.LeaderKey));
   const all = [...listed, ...clusters.filter((one) => !keys.has(one.LeaderKey)).map(withRow)];
@@ -100,9 +101,11 @@ export function clusterTable(view, site, clusters) {
     h(
       "section.clusters",
       h("h2", outdated ? "Patroni clusters, as last known" : "Patroni clusters"),
-      view.found(all, searchWords, (shown) =>
-        table([...COLUMNS.keys()], shown.map(row), (name) => heading(view, name)),
-      ),
+      view.found(all, searchWords, (shown) => {
+        view.shownClusters = shown.map((cluster) => cluster.LeaderKey);
+        const rows = shown.map((cluster) => row(cluster, names));
+        return table([...COLUMNS.keys()], rows, (name) => heading(view, name));
+      }),
     )
   );
 }
@@ -121,7 +124,12 @@ export const isPresent = (site) => !unanswered && (!outdated || site.Current ===
 /** Draws the response for STATUS, and the servers. */
 export const statusCard = (site, servers) =>
   card(
-    [`Site ${site.Datacenter}: `, severity(site.Status), ". ", !outdated && site.Summary],
+    [
+      `Site ${site.Datacenter}: `,
+      outdated && isPresent(site) ? state(site.Status) : severity(site.Status),
+      ". ",
+      isPresent(site) && site.Summary,
+    ],
     h("p", "Servers: ", isPresent(site) ? site.Servers : "unknown."),
     h(
       "p.servers",

@@ -1,7 +1,22 @@
 // The live queries of a page, and the banner that says what is wrong with them.
 
 import { OVERDUE_MS, agent, callApi, currentToken, sleep } from "./api.js";
-import { clock, h, manualLink, outdated, patch, setFreshness, withLinks } from "./parts.js";
+import { keepingFocus } from "./focus.js";
+import { STATUS, failureCard, outageCard } from "./outage.js";
+import {
+  addressWith,
+  clock,
+  duration,
+  h,
+  manualLink,
+  once,
+  outdated,
+  patch,
+  restricted,
+  setFreshness,
+  unanswered,
+  withLinks,
+} from "./parts.js";
 
 const ROWS = 100; // rows shown initially, and added by "Show more"
 const PAUSE_MS = 1000; // minimum delay between two requests of a live query
@@ -22,20 +37,19 @@ const silentAgent = () => [
 const NO_LEADER =
   "The server that responded has no contact with a leader. Runbook: docs/runbooks/no-leader.md";
 
-function refusalOf(error, path) {
-  if (!error.message.startsWith("Permission denied")) return error.message;
-  return (
-    `${error.message} The request was /v1/${path.split("?")[0]}. ` +
-    (currentToken() ? "Sign out, and use a token" : "Enter a token") +
-    " with read permission, such as monitoring.token from the site directory."
+/** Says that the page is incomplete. A token with few permissions is no fault, so this is no alarm.
+ * `path` is that of a denied request, if there is one. */
+const hiddenNote = (path) =>
+  h(
+    "p.restricted",
+    `Some data on this page is hidden ${currentToken() ? "from this token" : "without a token"}. `,
+    h(
+      "small",
+      path && `Reading /v1/${path.split("?")[0]} is not permitted. `,
+      currentToken() ? "To see all, use a token" : "Enter a token",
+      " with read permission, such as monitoring.token from the site directory.",
+    ),
   );
-}
-
-function duration(ms) {
-  const seconds = Math.max(0, Math.round(ms / 1000));
-  if (seconds < 120) return `${seconds} s`;
-  return seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`;
-}
 
 /** The state and live queries of one page. A view lasts until the user navigates to another
  * page. */
@@ -43,10 +57,11 @@ export class View {
   // Each live query has its latest `data` and `trouble`. The data was true at `trueAt`, and counts
   // as current until `currentUntil`. The next response is due at `dueAt`.
   #queries = [];
+  #status; // the query for the site's status, which most pages need only while they are outdated
   #requests = new AbortController();
   #moreRows = 0;
   #timer;
-  #paint = () => this.#checkAge();
+  #draw = () => {};
 
   constructor(root, name, query) {
     Object.assign(this, { root, name, query });
@@ -65,8 +80,9 @@ export class View {
 
   /** Returns a sentence that gives the age of the oldest data on the page. */
   #age() {
-    const oldest = Math.min(...this.#queries.filter((one) => !one.denied).map((one) => one.trueAt));
-    if (!oldest) return "No current data has arrived.";
+    const known = this.#queries.filter((one) => !one.denied && one.trueAt);
+    const oldest = Math.min(...known.map((one) => one.trueAt));
+    if (!known.length) return "No current data has arrived.";
     return `The last data is ${duration(Date.now() - oldest)} old.`;
   }
 
@@ -75,15 +91,19 @@ export class View {
     const path = typeof query.path === "function" ? query.path() : query.path;
     const { signal } = this.#requests;
     const begun = Date.now();
+    const turn = ++query.begun;
     const responses = [];
     const get = async (one) => {
       // Use stale reads, because the web UI is needed most when there is no leader.
-      const response = await callApi(`${one}${one.includes("?") ? "&" : "?"}stale`, { signal });
+      const stale = `${one}${one.includes("?") ? "&" : "?"}stale`;
+      const response = await callApi(stale, { signal, ...query.options?.() });
       responses.push(response);
       return response.data;
     };
     try {
       const data = path ? await query.extend(await get(path), get) : null;
+      if (turn < query.taken) return PAUSE_MS; // A later request has overtaken this one.
+      query.taken = turn;
       const bytes = responses.reduce((sum, one) => sum + one.bytes, 0);
       const ageMs = Math.max(0, ...responses.map((one) => one.ageMs));
       const leaderless = responses.some((one) => one.leaderless);
@@ -91,18 +111,25 @@ export class View {
       const pause = Math.max(PAUSE_MS, cost, query.paced ? bytes / PACED_BYTES_PER_MS : 0);
       const current = !leaderless && ageMs < OVERDUE_MS && data?.Current !== false;
       query.data = query.take(data);
-      query.denied = false;
+      query.denied = query.forbidden = query.failure = false;
+      query.filtered = responses.some((one) => one.filtered);
       query.trouble = !current && NO_LEADER;
       query.dueAt = begun + pause + OVERDUE_MS;
       query.currentUntil = current ? query.dueAt : 0;
       // A server that has not had a leader since its start does not know the age of its data.
-      if (current || ageMs > 0) query.trueAt = begun - ageMs;
+      if (path && (current || ageMs > 0)) query.trueAt = begun - ageMs;
       return pause;
     } catch (error) {
-      query.denied = [301, 403].includes(error.status);
+      // An `optional` query may also be unknown to servers of an earlier release.
+      const dispensable = query.optional && (error.forbidden || error.status === 501);
+      query.denied = dispensable || [301, 403].includes(error.status);
+      query.forbidden = !dispensable && error.forbidden && path;
       query.currentUntil = query.dueAt = 0;
-      query.trouble = query.denied ? refusalOf(error, path) : `${error.message} Retrying.`;
+      query.filtered &&= !query.denied;
+      query.trouble =
+        !dispensable && !error.forbidden && error.message + (query.denied ? "" : " Retrying.");
       if (query.denied) query.data = query.take(null);
+      if (!this.closed) query.failure = await query.diagnose?.(error).catch(() => false);
       return query.denied ? PAUSE_MS_MAX : PAUSE_MS;
     }
   }
@@ -124,7 +151,7 @@ export class View {
     const asked = this.#queries.filter((one) => !one.denied);
     const late = asked.find((one) => Date.now() > one.currentUntil);
     const silent = Boolean(agent.silentSince);
-    let text = this.#queries.find((one) => one.denied)?.trouble;
+    let text = this.#queries.find((one) => one.denied && one.trouble)?.trouble;
     if (late)
       text = withLinks(
         `This page may be out of date. ${late.trouble || "Waiting for a response."}`,
@@ -133,40 +160,66 @@ export class View {
     patch(document.getElementById("trouble"), h("p", text));
     setFreshness({
       outdated: silent || Boolean(late),
-      unanswered: silent || asked.some((one) => Date.now() > one.dueAt),
+      unanswered: silent || Date.now() > this.#status?.dueAt,
+      restricted: this.#queries.some((one) => one.forbidden || one.filtered),
     });
     this.root.classList.toggle("outdated", outdated);
   }
 
+  #paint() {
+    keepingFocus(() => {
+      this.#checkAge();
+      this.#draw();
+    });
+  }
+
+  /** Draws what stands above the page's own parts: why its data is old or incomplete. */
+  #caveats() {
+    const { failure, data: site } = this.#status;
+    const own = this.#queries.includes(this.#status);
+    return h(
+      "div",
+      h("p.age", outdated && [h("strong", "The present state is unknown. "), this.#age()]),
+      failure && !agent.silentSince && failureCard(failure),
+      !own && outdated && !unanswered && site?.Current === false && outageCard(site),
+      restricted && hiddenNote(this.#queries.find((one) => one.forbidden)?.forbidden),
+    );
+  }
+
   /** Calls `draw` every second with the latest response of each source, and displays the result. A
-   * response that ACLs deny is passed as null. A source is a path, or an object with a `path` or a
-   * function that returns one. If that returns none, the response is null too. Its `take` converts
-   * each response, and a `paced` source pauses for longer after a large one. Its `extend` gets the
-   * response and a function that requests another path, and returns the data for `take`. */
-  live(sources, draw) {
+   * response is undefined until it arrives, and null if ACLs deny it. A source is a path, or an
+   * object with a `path` or a function that returns one. If that returns none, the response is null
+   * too. Its `take` converts each response, and a `paced` source pauses for longer after a large
+   * one. Its `extend` gets the response and a function that requests another path, and returns the
+   * data for `take`. Its `options` returns those for callApi. The page is complete without an
+   * `optional` source. */
+  liveParts(sources, draw) {
     const container = this.root.appendChild(h("div"));
-    this.#queries = sources.map((source) => ({
+    const queryOf = (source) => ({
       extend: (data) => data,
       take: (data) => data,
+      begun: 0,
       trueAt: 0,
       currentUntil: Date.now() + OVERDUE_MS,
       dueAt: Date.now() + OVERDUE_MS,
       ...(source.path ? source : { path: source }),
-    }));
-    this.#paint = () => {
-      const responses = this.#queries.map((query) => query.data);
-      this.#checkAge();
-      patch(
-        container,
-        h(
-          "div",
-          h("p.age", outdated && [h("strong", "The present state is unknown. "), this.#age()]),
-          responses.includes(undefined) ? h("p", "Loading…") : draw(...responses),
-        ),
-      );
+    });
+    const inTrouble = () => outdated || this.#queries.some((one) => one.trouble);
+    this.#queries = sources.map(queryOf);
+    this.#status =
+      this.#queries[sources.indexOf(STATUS)] ??
+      queryOf({ ...STATUS, path: () => inTrouble() && STATUS.path });
+    this.#draw = () => {
+      container.ariaBusy = this.#queries.some((one) => one.data === undefined && !one.trouble);
+      patch(container, h("div", this.#caveats(), draw(...this.#queries.map((one) => one.data))));
     };
-    this.#queries.forEach((query) => this.#follow(query));
     this.#paint();
+    new Set([...this.#queries, this.#status]).forEach((query) => this.#follow(query));
+  }
+
+  /** Like liveParts, for a page of one part, which needs all responses. */
+  live(sources, draw) {
+    this.liveParts(sources, (...responses) => once(responses, () => draw(...responses)));
   }
 
   /** Requests all data at once, so that the page shows the result of a write. */
@@ -182,7 +235,7 @@ export class View {
   /** Stores a setting in the URL, so that a shared link shows the same view. */
   remember(name, value) {
     this.query.set(name, value);
-    history.replaceState(null, "", location.hash.split("?")[0] + "?" + this.query);
+    history.replaceState(null, "", addressWith({ [name]: value }));
     this.#paint();
   }
 

@@ -3,6 +3,7 @@
 
 #include "kv/list.h"
 #include "server/api/v1/harm.h"
+#include "server/api/v1/ui_names.h"
 #include "server/diagnostics/patroni/patroni_scan.h"
 
 /* The keys in one step of a directory's listing. Each may need over a dozen lookups. */
@@ -165,5 +166,6 @@ const struct http_route v1_routes_ui_keys[] = {
     {"/v1/internal/ui/review/", V1_POST, RESOURCE_KEY, .exists = v1_is_stored,
      .handler = review_key},
     {"/v1/internal/ui/directory/", V1_GET, RESOURCE_KEY, .handler = review_directory},
+    {"/v1/internal/ui/names", V1_POST, RESOURCE_KEY, HTTP_AUTHZ_NAMES, .handler = v1_ui_names},
     {.path = NULL},
 };

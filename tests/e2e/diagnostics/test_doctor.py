@@ -403,7 +403,7 @@ def test_certificates_and_backups(site, tmp_path):
     finds(server, "")
 
 
-def test_the_web_ui_shows_the_findings_without_repeating_the_run(site):
+def test_the_web_ui_shows_the_findings_without_polling_the_run(site):
     server = site.servers[1]
     with reloaded(site.agents[0], **acl(dns="")), Browser(server) as page:
         finds(server, "dns-denied")  # The page shows the server's last run if it is recent.
@@ -413,12 +413,21 @@ def test_the_web_ui_shows_the_findings_without_repeating_the_run(site):
         )
         page.sees("DNS on agent-100 does not resolve master.main.service.consul.")
         assert "The site is healthy" not in page.texts("main")[0]
-        first = run_doctor(server, "max_age=1h")["Time"]
+        page.execute_script(
+            """const real = fetch;
+            window.audits = [];
+            fetch = (url, options) => {
+              if (url.includes("operator/doctor")) audits.push(Date.now());
+              return real(url, options);
+            };"""
+        )
         page.click("Nodes")
         page.click("Overview")
         site.servers[2].kill()
         page.sees("One more server failure would lose quorum.")
-        assert run_doctor(server, "max_age=1h")["Time"] == first
+        # While a finding stands, the page repeats the audit, but not with each poll or visit.
+        audits = page.execute_script("return audits")
+        assert all(later - earlier >= 5000 for earlier, later in zip(audits, audits[1:]))
         site.servers[2].start()
         assert site.agents[0].reload()[0] == 200
         finds(site.servers[0], "")

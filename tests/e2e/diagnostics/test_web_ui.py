@@ -69,6 +69,7 @@ def test_a_page_without_current_data_withdraws_its_verdict(server):
         page.picture("unknown")
         page.click("Nodes")
         page.sees("No current data has arrived")
+        page.sees("proconsul runbook no-server", ".problem a")
         assert not page.faults()
 
 
@@ -124,7 +125,7 @@ def test_a_healthy_primary_is_never_red(server):
 
 
 def shown_addresses(page):
-    rows = [row for row in page.texts("section:first-of-type tbody tr") if ".consul" in row]
+    rows = [row for row in page.texts("tr:has([data-head=Answer])") if ".consul" in row]
     return {row.split()[0]: sorted(re.findall(r"10\.0\.0\.\d+", row)) for row in rows}
 
 

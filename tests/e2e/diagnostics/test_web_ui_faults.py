@@ -17,7 +17,7 @@ HIDDEN = "does not exist, or the token may not read it."
 NONE = "None visible to this token."
 # Maps each page to what it shows of the cluster shop, and to what it says if the token is denied.
 PAGES = {
-    "overview": ("shop.service", "does not have permission"),
+    "overview": ("pg1", "does not have permission"),
     "clusters/service/shop/leader": ("Patroni cluster shop", HIDDEN),
     "locks?q=shop": ("service/shop/leader", NONE),
     "locks/service/shop/leader": ("shop-pg1", HIDDEN),
@@ -196,6 +196,42 @@ def test_no_frame_claims_a_quorum_that_has_just_been_lost(site, page):
     assert lost and not re.findall(CLAIMS, "".join(lost))
 
 
+@pytest.mark.deep
+def test_every_page_says_what_the_command_says_without_a_quorum():
+    def words(text):
+        return " ".join(text.replace("`", "").split())
+
+    def shows_advice():
+        """The agent's error, and with it the advice, changes as it notices the failures."""
+        advice = re.search(r"(?s)The agent is running.*?no-server`", agent.cli("status").stderr)
+        return advice and words(advice[0]) in words(page.texts("main")[0])
+
+    with Site(5, {"ui": True}) as site:
+        agent = site.start_agent()
+        start_shop(site.servers[0])
+        with Browser(agent) as page:
+            for server in site.servers:
+                server.kill()
+            page.visit("keys")
+            page.sees("Site dc1: unknown", "h2")
+            wait_for("the command's advice", shows_advice, 120)
+            page.sees("Servers in gossip: server-")
+            page.picture("no-servers")
+            assert page.texts(".problem a") == ["proconsul runbook no-server"]
+
+            for server in site.servers[:2]:
+                server.start()
+            for path in "nodes", "overview":
+                page.visit(path)
+                page.sees("Site dc1: critical", "h2")
+                page.sees("Servers: 2 of 5 up")
+                page.sees("no-leader", ".problem:has(.critical) .runbook a")
+                claims_nothing(page)
+                page.picture("minority-" + path)
+            assert agent.cli("status").returncode == 2
+            assert not page.faults()
+
+
 def test_no_error_outlasts_a_restart_of_the_agent(site, page):
     site.agents[0].stop()
     try:
@@ -227,7 +263,7 @@ def test_a_hidden_name_looks_like_a_missing_one(site, page):
         for name in hidden, missing:
             page.visit(path + name)
             page.sees(HIDDEN, "main")
-            page.sees("" if path == "sessions/" else "Permission denied", "#trouble")
+            page.sees("Some data on this page is hidden")
             texts.add(wait_for("current data", current_text, 60).replace(name, "NAME"))
         assert len(texts) == 1
     page.visit("locks/service/shop/leader")
@@ -287,7 +323,7 @@ def test_every_page_of_another_datacenter():
         session = start_shop(far)
         with Browser(near) as page:
             page.click("dc2", "#datacenters option")
-            page.sees("master.shop.service.dc2.consul")
+            page.sees("master.shop.service.dc2.consul 10.0.0.1")
             sees_every_page(page, session)
             page.visit("keys/service/shop/config")
             page.sees("loop_wait", "textarea")

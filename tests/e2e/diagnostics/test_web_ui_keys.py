@@ -6,10 +6,10 @@ import urllib.parse
 
 import pytest
 from patroni.utils import parse_bool
-from selenium.webdriver import ActionChains
+from selenium.webdriver import ActionChains, Keys
 
 from harness import PATIENT, Site, wait_for
-from harness.acl import MASTER, grant
+from harness.acl import MASTER, grant, revoke
 from harness.topics.browser import Browser
 from harness.topics.patroni_records import healthy, wait_ties
 
@@ -61,6 +61,7 @@ def store(server, *keys):
 def open_key(page, key):
     page.visit("keys/" + urllib.parse.quote(key))
     page.sees("Lock history")
+    wait_for("the editor", lambda: page.find_element("tag name", "textarea").is_displayed(), 90)
 
 
 def save(page, text):
@@ -130,6 +131,237 @@ def test_a_change_of_a_clusters_key_is_shown_first(server, page):
     press(page, "Delete")
     page.sees("Deleted.", STATUS)
     assert value_of(server, "service/shop/leader") is None
+
+
+def rows_of(page, selector):
+    return [" ".join(row.split()) for row in page.texts(selector + " tbody tr")]
+
+
+def test_the_question_shows_the_parts_that_differ_and_their_effect(server, page):
+    rules = ["hostssl shop application 10.1.%d.0/24 scram-sha-256" % n for n in range(45)]
+    config = SETTINGS | {"postgresql": {"pg_hba": rules}}
+    healthy(server, "hba", **config)
+    open_key(page, "service/hba/config")
+    save(page, json.dumps(config | {"postgresql": {"pg_hba": [*rules[1:], "local all all trust"]}}))
+    page.sees("trust", "dialog")
+    assert rows_of(page, "dialog") == [
+        'postgresql.pg_hba, item 1 "%s" (none)' % rules[0],
+        'postgresql.pg_hba, item 45 (none) "local all all trust"',
+    ]
+    page.picture("question-pg-hba")
+    press(page, "Cancel")
+    for key, text, effect in (
+        ("config", json.dumps(config | {"standby_cluster": {"host": "a"}}), "standby"),
+        ("config", json.dumps(config | {"ttl": "20s"}), "rejects"),
+        ("initialize", "7000000000000000001", "Patroni exits"),
+        ("sync", '{"leader": "pg1", "sync_standby": "pg9"}', "lose commits"),
+    ):
+        open_key(page, "service/hba/" + key)
+        save(page, text)
+        page.sees(effect, "dialog .warning")
+        press(page, "Cancel")
+
+
+def test_the_differences_of_random_texts_lead_from_one_to_the_other(page, dice):
+    script = """const [pairs, done] = arguments;
+        import("./diff.js").then(({ drawChange }) => done(pairs.map((pair) =>
+          [...drawChange(...pair).tBodies[0].rows].map((row) =>
+            [...row.cells].map((cell) => cell.textContent)))));"""
+
+    def lines():
+        return ["first", *dice.choices("abcd", k=dice.randint(1, 12))]
+
+    pairs = [pair for pair in ((lines(), lines()) for _ in range(200)) if pair[0] != pair[1]]
+    long = "x" * 5000
+    texts = [["\n".join(one) for one in pair] for pair in pairs] + [[long + "a", long + "b"]]
+    *tables, ((before, after),) = page.execute_async_script(script, texts)
+    assert before.endswith("xa") and after.endswith("xb")
+    for (old, new), rows in zip(pairs, tables, strict=True):
+        for line, *cells in rows:
+            removed, added = ([] if cell == "(none)" else cell.split("\n") for cell in cells)
+            span = slice(int(line) - 1, int(line) - 1 + len(removed))
+            assert old[span] == removed and not set(removed) & set(added)
+            old[span] = added
+        assert old == new
+
+
+def test_a_mistake_with_an_ordinary_key_can_be_undone(server, page):
+    def undo():
+        page.click("Undo", "main button")
+
+    def stored():
+        (entry,) = server.get_json("/v1/kv/undo")
+        return base64.b64decode(entry["Value"]), entry["Flags"]
+
+    server.put("undo", "right", "?flags=7")
+    open_key(page, "undo")
+    save(page, "wrong")
+    page.sees("Undo", "main button")
+    page.picture("undo")
+    open_key(page, "elsewhere")
+    open_key(page, "undo")
+    undo()
+    page.sees("Restored.", STATUS)
+    page.sees("right", "textarea")
+    assert stored() == (b"right", 7)
+
+    binary = b"\xff\r\n\x00", 2**64 - 1
+    server.put("undo", binary[0], "?flags=%d" % binary[1])
+    page.sees("The value is binary")
+    page.click("Delete", "main button")
+    press(page, "Delete")
+    page.sees("This key does not exist.")
+    undo()
+    page.sees("Restored.", STATUS)
+    assert stored() == binary
+
+    # The undo must not destroy a later value of another client.
+    server.put("undo", "right")
+    page.sees("right", "textarea")
+    save(page, "wrong")
+    page.sees("Undo", "main button")
+    intercept(page, "PUT", "await new Promise((go) => (window.resume = go)); return send()")
+    undo()
+    wait_for("the write", lambda: page.execute_script("return Boolean(window.resume)"), 90)
+    server.put("undo", "theirs")
+    page.execute_script("resume()")
+    page.sees("Nothing was restored. Another client", STATUS)
+    page.lacks("Undo", "main button")
+    assert value_of(server, "undo") == "theirs"
+
+    healthy(server, "final", **SETTINGS)
+    open_key(page, "service/final/sync")
+    save(page, "{}")
+    press(page, "Save")
+    page.sees("Modified at index")
+    assert "Undo" not in page.texts("main")[0]
+
+
+def test_a_conflict_shows_both_values_and_loses_neither(server, page):
+    store(server, "both")
+    open_key(page, "both")
+    page.fill("textarea", "mine")
+    server.put("both", "theirs")
+    page.click("Save", "main button")
+    page.sees("Nothing was saved. Another client has modified the key.", STATUS)
+    assert rows_of(page, ".conflict") == ["theirs mine"] and page.texts("textarea") == ["mine"]
+    page.picture("conflict")
+    page.click("Replace it", "main button")
+    page.sees("Saved.", STATUS)
+    assert value_of(server, "both") == "mine"
+    page.lacks("", ".conflict")
+    server.put("both", "later")
+    page.sees("later", "textarea")
+    assert page.texts(STATUS) == ["Another client has modified the key after you."]
+
+
+def test_a_draft_outlasts_its_token(server, page):
+    store(server, "outlasts")
+    token = grant(server, 'key_prefix "" { policy = "write" }')
+    page.sign_in(token)
+    open_key(page, "outlasts")
+    page.fill("textarea", "an hour of work")
+    revoke(server, token)
+    page.sees("The token is no longer valid", "#identity")
+    page.picture("token-expired")
+    page.fill("#token", MASTER)
+    page.click("Sign in")
+    page.sees("Signed in as", "#identity")
+    page.sees("Modified at index")
+    page.click("Save", "main button")
+    wait_for("the write", lambda: value_of(server, "outlasts") == "an hour of work", 90)
+
+
+def test_a_new_key_is_created_in_the_open_directory(server, page):
+    store(server, "fresh/old")
+    page.visit("keys/fresh/")
+    page.click("New key")
+    page.picture("new-key")
+    page.type("a b?#%", Keys.ENTER)
+    page.sees("This key does not exist.")
+    save(page, "value")
+    page.sees("Saved.", STATUS)
+    assert keys_of(server, "fresh/") == {"fresh/old", "fresh/a b?#%"}
+
+
+def test_an_earlier_setting_is_shown_restored_and_erased(server, page):
+    def restore(row):
+        page.click("Restore", "article:nth-of-type(%d) button" % row)
+
+    healthy(server, "past", **SETTINGS)
+    key = "service/past/config"
+    rules = 'key_prefix "service/past/" { policy = "%s" }'
+    writer = grant(server, rules % "write", Description="<b>Ann</b>")
+    for change in {"standby_cluster": {"host": "a"}}, {"ttl": 40}:
+        server.call("PUT", "/v1/kv/" + key, SETTINGS | change, token=writer)
+    open_key(page, key)
+    page.sees("(current) from server-1 with the token “<b>Ann</b>”", "article")
+    assert rows_of(page, "article:first-of-type") == [
+        "ttl 900 40",
+        'standby_cluster.host "a" (none)',
+    ]
+    page.screen(1200, 1100)
+    page.picture("key-history")
+    page.screen(1200, 800)
+    restore(2)
+    page.sees("standby", "dialog .warning")
+    server.store(key, json.dumps(SETTINGS | {"ttl": 50}))
+    press(page, "Restore")
+    page.sees("Nothing was restored. Another client", STATUS)
+    page.sees("50", "article:first-of-type td")
+    restore(4)
+    press(page, "Restore")
+    page.sees("Restored.", STATUS)
+    assert json.loads(value_of(server, key)) == SETTINGS
+
+    for identifier in "7000000000000000001", "7000000000000000002":
+        server.store("service/past/initialize", identifier)
+    open_key(page, "service/past/initialize")
+    restore(2)
+    page.sees("Patroni exits", "dialog .warning")
+    press(page, "Cancel")
+
+    page.sign_in(grant(server, rules % "read"))
+    open_key(page, key)
+    page.sees("standby_cluster", "article")
+    assert not page.texts("article button") and "Erase" not in page.texts("main")[0]
+    page.sign_in(writer)
+    page.click("Erase history")
+    press(page, "Erase")
+    page.sees("The history is erased.", STATUS)
+    page.lacks("standby_cluster", "main")
+    assert len(server.get_json("/v1/operator/key-history/" + key)["Versions"]) == 1
+
+
+def test_a_token_for_some_keys_causes_no_alarm(server, page):
+    def is_calm():
+        wait_for("no banner", lambda: page.texts("#trouble") == [""], 60)
+        assert not page.texts("main .critical")
+
+    store(server, "team/app/setting", "team/secret")
+    page.visit("overview")
+    page.sign_in(grant(server, 'key_prefix "team/app/" { policy = "write" }'))
+    page.sees("Some data on this page is hidden from this token.")
+    is_calm()
+    page.picture("restricted")
+    page.click("Keys")
+    for name in "team/", "app/", "setting":
+        page.sees(name, "td a")
+        is_calm()
+        page.click(name, "td a")
+    page.sees("old", "textarea")
+    is_calm()
+
+    healthy(server, "veiled", **SETTINGS)
+    page.sign_in(grant(server, 'key_prefix "" { policy = "read" }'))
+    page.visit("clusters/service/veiled/leader")
+    page.sees("hidden from this token", "dd .concealed")
+    for column in "Node", "DNS":
+        assert page.texts("[data-head=%s]" % column) == ["hidden from this token"] * 2
+    is_calm()
+    assert "10.0.0." not in page.texts("main")[0]
+    page.picture("restricted-cluster")
+    assert server.call("POST", "/v1/internal/ui/names", b"service/veiled/leader", token="") == []
 
 
 def test_the_review_agrees_with_patronis_reading_of_random_values(server, dice):
@@ -231,6 +463,10 @@ def test_unsaved_text_is_kept_in_memory_until_the_sign_out(server, page):
 
     page.fill("textarea", "a secret")
     page.click("Sign out")
+    page.sees("discard the unsaved text?", "dialog")
+    press(page, "Cancel")
+    assert page.texts("textarea") == ["a secret"]
+    page.sign_out()
     page.sees("This key does not exist, or the token may not read it.")
     assert not asks_before_leaving(page)
     page.sign_in(MASTER)
@@ -370,7 +606,7 @@ def test_real_patroni_does_what_the_question_has_announced():
             page.click("Delete", "main button")
             page.sees("has written the configuration again", "dialog")
             press(page, "Delete")
-            page.sees("Deleted.", STATUS)
+            page.sees("Another client has modified the key after you.", STATUS)
             wait_for("the configuration", lambda: "loop_wait" in cluster.key("config"), 120)
 
             replica = next(member for member in cluster.members if member is not primary)

@@ -15,6 +15,13 @@ from harness.process import Process
 from harness.sources import ROOT, blocks
 from harness.waiting import wait_for
 
+# Finds the first element with a selector and a text. While a page of the web UI still waits for
+# some of its parts, the others can move, so it finds nothing.
+FIND = """const [selector, text] = arguments;
+    if (document.querySelector("[aria-busy=true]")) return null;
+    return [...document.querySelectorAll(selector)].find(one =>
+        (one.value || one.innerText).includes(text))"""
+
 
 class Browser(webdriver.Chrome):
     """Opens the start page of `server`, which is an agent or an address."""
@@ -62,12 +69,20 @@ class Browser(webdriver.Chrome):
         try:
             wait_for(
                 "%r in %s" % (text, selector),
-                lambda: any(text in one for one in self.texts(selector)),
+                lambda: self.execute_script(FIND, selector, text),
                 90,
             )
         except AssertionError:
             print(self.texts("body")[0][:3000], self.get_log("browser"))
             raise
+
+    def lacks(self, text: str, selector: str = "body") -> None:
+        """Waits until no element that matches `selector` contains `text`."""
+        wait_for(
+            "no %r in %s" % (text, selector),
+            lambda: not any(text in one for one in self.texts(selector)),
+            90,
+        )
 
     def click(self, text: str = "", selector: str = "a, button") -> None:
         """Waits for an element that matches `selector` and contains `text`, and clicks the first
@@ -75,12 +90,8 @@ class Browser(webdriver.Chrome):
 
         def done() -> bool:
             # One script finds the element, because the page may be redrawn between two commands.
-            script = (
-                "return [...document.querySelectorAll(arguments[0])].find(one => (one.value || "
-                "one.innerText).includes(arguments[1]))"
-            )
             with contextlib.suppress(WebDriverException):
-                element = self.execute_script(script, selector, text)
+                element = self.execute_script(FIND, selector, text)
                 if element is not None:
                     element.click()
                     return True
@@ -107,10 +118,17 @@ class Browser(webdriver.Chrome):
         self.type(Keys.DELETE)
         self.execute_cdp_cmd("Input.insertText", {"text": text})
 
+    def sign_out(self) -> None:
+        """Signs out, and discards any unsaved text."""
+        self.click("Sign out")
+        if self.texts("dialog"):
+            self.click("Sign out", "dialog button")
+        wait_for("the sign-out", lambda: not self.find_element("id", "sign-out").is_displayed(), 90)
+
     def sign_in(self, token: str) -> None:
         """Signs out if necessary, and signs in."""
         if self.find_element("id", "sign-out").is_displayed():
-            self.click("Sign out")
+            self.sign_out()
         self.fill("#token", token)
         self.type(Keys.ENTER)
         self.sees("Signed in as", "#identity")

@@ -49,6 +49,13 @@ def starts(site):
     return [host.shell(show).stdout for host in site.hosts.values()]
 
 
+def wait_agreement(site):
+    """The agents report their files shortly after a change."""
+    wait_for(
+        "site status", lambda: site.run("proconsul site status"), 120, errors=(AssertionError,)
+    )
+
+
 def dynamic(host):
     return yaml.safe_load(host.shell(PATRONICTL + "show-config").stdout)
 
@@ -89,6 +96,7 @@ def test_three_commands_give_a_fenced_and_encrypted_cluster(site):
     clients = "SELECT ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE client_port > 0"
     assert set(sql(primary, clients).split()) == {"t"}
     assert primary.shell("pg_lsclusters -h").stdout == ""
+    wait_agreement(site)
 
 
 def test_the_dry_run_on_empty_hosts_has_named_the_changes(site):
@@ -159,6 +167,7 @@ def test_add_a_cluster_and_replace_the_dead_primary_under_a_writer(site):
     print("%d inserts acknowledged, none lost" % len(written))
     rules = "\n".join(dynamic(new)["postgresql"]["pg_hba"])
     assert new.address in rules and dead.address not in rules
+    wait_agreement(site)
 
 
 def test_the_operators_edits_and_a_stopped_patroni_stay(site):
@@ -208,7 +217,7 @@ def test_a_run_fails_if_the_status_is_bad_or_the_login_fails(site):
     site.run("proconsul status -wait")
 
 
-def test_what_exists_is_left_alone(site):
+def test_existing_data_and_foreign_files_are_left_alone(site):
     description = (site.path / "description.hcl").read_text()
     first, second = site.hosts[11], site.hosts[12]
     first.shell("pg_createcluster -p 5440 %d old" % site.version)

@@ -125,7 +125,7 @@ class FreshSite:
         texts = set()
         with concurrent.futures.ThreadPoolExecutor() as pool:
             running = pool.submit(self.run, "proconsul site apply " + options, fails)
-            while not concurrent.futures.wait([running], 0.3).done:
+            while not concurrent.futures.wait([running], 1).done:
                 texts |= command_lines()
         text = "".join([running.result(), *texts])
         assert not [secret for secret in self.secrets() if secret in text]

@@ -11,6 +11,7 @@ from selenium.webdriver import Keys
 from harness import PATIENT, Site, wait_for
 from harness.topics.browser import Browser
 from harness.topics.patroni_records import (
+    LEADER,
     REPLICA,
     MemberRecords,
     clusters,
@@ -280,10 +281,20 @@ def test_every_time_is_in_the_browsers_zone(server, page):
         page.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": ""})
 
 
+@pytest.mark.deep
 def test_the_warning_about_a_copy_of_a_database_can_be_dismissed(server, page):
-    for scope in "original", "copy":
-        healthy(server, scope, **SETTINGS)
-        server.store("service/%s/initialize" % scope, "7000000000000000001")
+    def is_reported():
+        for member in primaries:
+            member.write("session/renew/" + member.session)
+        problems = clusters(server)["service/copy/leader"]["Problems"]
+        return any(one["Status"] == "shared-system-id" for one in problems)
+
+    primaries = [MemberRecords(server, name, 1, "primary", ttl="1h") for name in ("source", "copy")]
+    for member in primaries:
+        member.lead()
+        member.report("primary", **LEADER)
+        server.store(member.prefix + "/initialize", "7000000000000000001")
+    wait_for("the warning", is_reported, 180, interval=1)
     page.visit("clusters/service/copy/leader")
     page.sees("shared-system-id", ".runbook a")
     page.picture("clone")

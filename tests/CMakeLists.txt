@@ -117,6 +117,10 @@ target_link_libraries(gossip_sim PRIVATE module::server_gossip_core)
 add_executable(gossip_member sim/gossip/gossip_member.c) # for tests/e2e/gossip/test_gossip.py
 target_link_libraries(gossip_member PRIVATE module::server_gossip)
 
+# explain_replay explains a recorded journal.
+add_executable(explain_replay tools/explain_replay.c)
+target_link_libraries(explain_replay PRIVATE module::server_diagnostics_explain)
+
 # regex_compare compares the regular expression engine with Go's.
 add_executable(regex_compare EXCLUDE_FROM_ALL conformance/regex/compare.c)
 target_link_libraries(regex_compare PRIVATE module::server_base_regex)
@@ -196,6 +200,6 @@ endif()
 
 # The system tests need only these programs. Optimizing all unit tests would double their build time.
 add_custom_target(programs)
-add_dependencies(programs proconsul sim site_sim fence_sim gossip_sim gossip_member bench_clients bench_agents)
+add_dependencies(programs proconsul sim site_sim fence_sim gossip_sim gossip_member bench_clients bench_agents explain_replay)
 
 include(suite.cmake)

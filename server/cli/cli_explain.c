@@ -135,7 +135,7 @@ static void print_incidents(const json_t *events)
     }
     if (!printed) {
         cli_say("The journal has no change of the primary in this time range. It does not show "
-                "every outage: a quick restart of PostgreSQL appears only in Patroni's log.\n");
+                "every outage: a quick `patronictl restart` appears only in Patroni's log.\n");
     }
 }
 

@@ -1,6 +1,7 @@
 """The faults of tests/bench/incidents. Each function gets an ObservedSite whose fault has begun."""
 import collections
 import contextlib
+import fnmatch
 import functools
 import math
 import signal
@@ -368,3 +369,22 @@ GROUPS = {
     "patroni": list(PATRONI),
     "fence": list(FENCE),
 }
+# The incidents that disturb each part of the primary, by the keys of outage_bounds.CAUSES.
+DISTURBING = {
+    "host": "dies* reboot-* power-cut* servers-restart election standby-primary successor-*",
+    "pause": "freeze-* resume",
+    "network": "cut-* *dead*-cut paused packet-loss resume standby-link no-new-connections",
+    "agent": "agent-down patroni-agent-dead",
+    "servers": "power-cut* *servers-down servers-fence-down cut-restart",
+    "patroni": "patroni-* no-successor shutdown*",
+    "postgres": "postgres-crash",
+    "switchover": "switchover",
+}
+
+
+def disturbed_parts(name):
+    return [
+        part
+        for part, patterns in DISTURBING.items()
+        if any(fnmatch.fnmatch(name, pattern) for pattern in patterns.split())
+    ]

@@ -139,6 +139,7 @@ def violations(job, result):
         yield "the site did not recover"
     if result["lost_synchronous"]:
         yield "%(lost_synchronous)d synchronous commits are lost" % result
+    yield from result.get("misreported", [])
     if not job["fenced"]:
         return
     if result["two"] > incident.overlap:

@@ -14,7 +14,7 @@ import machine
 from harness.database import EXPECTED, Inserter
 from harness.patroni import require
 from harness.sources import is_proconsul
-from harness.topics import site_config
+from harness.topics import outage_bounds, site_config
 from harness.topics.deployment import Deployment, poll, spawn_thread
 from harness.topics.isolation import database_template, launch
 from harness.topics.recent_patroni import recent_patroni
@@ -123,7 +123,9 @@ class ObservedSite(Deployment):
 
         for member in self.databases:
             connect_here = functools.partial(connect, member)
-            Inserter(self.databases, connect_here, "floor", lambda: 0.2, 0, self.floor_commits).start()
+            Inserter(
+                self.databases, connect_here, "floor", lambda: 0.2, 0, self.floor_commits
+            ).start()
         require("the local inserts", lambda: self.floor_commits)
 
     def wait_for_phase(self, phase, cycles=3):
@@ -191,26 +193,25 @@ class ObservedSite(Deployment):
             if when >= self.fault_time
         )
 
-    def recording(self):
-        """Returns what has happened since the fault, for outage_bounds.py, but without its faults."""
-        now = time.monotonic()
+    def recording(self, parts):
+        """Returns the run in the format of outage_bounds.py. The fault has disturbed `parts`."""
+        end = time.monotonic() - self.fault_time
+        began = time.time() - end
+        times = [commit.time - self.fault_time for commit in list(self.floor_commits)]
         names = {member.name for member in self.databases}
+        roles = [(one[0] - self.fault_time, *one[1:]) for one in self.events if one[1] in names]
 
         def read(path):
-            return require(path, lambda: [self.app.call("GET", "/v1/operator/" + path)])[0]
+            return require(path, lambda: [self.app.call("GET", "/v1/operator/%s?stale" % path)])[0]
 
-        times = sorted(commit.time - self.fault_time for commit in list(self.floor_commits))
-        events = read("explain/key/service/db/leader?stale")["Events"]
+        events = read("explain/key/" + outage_bounds.LEADER_KEY)["Events"]
         return {
-            "began": time.time() - (now - self.fault_time),
-            "end": now - self.fault_time,
-            "commits": [round(one, 2) for one in times],
-            "roles": [
-                [round(when - self.fault_time, 2), subject, value]
-                for when, subject, value in self.events
-                if subject in names
-            ],
-            "journal": read("journal?stale"),
+            "began": began,
+            "gaps": outage_bounds.find_gaps(times, end),
+            "changes": outage_bounds.find_changes(roles),
+            "strict": self.settings.get("synchronous_mode_strict", False),
+            "faults": [(0, end, part, [self.old.name]) for part in parts],
+            "journal": read("journal"),
             "incidents": [event["Incident"] for event in events if "Incident" in event],
         }
 

@@ -18,6 +18,8 @@
     answer, and a copy is excused until the agent has seen the member's key expire.
 11. `explain` states no outage as a fact while all writers were committing. An estimate may begin
     loop_wait + retry_timeout early. Incidents after a step of a server's clock are not judged.
+12. Wherever the primary has stopped or changed, `explain` bounds the gap of all writers, and gives
+    the fault as the cause or says that it is unknown. See outage_bounds.py.
 """
 import itertools
 
@@ -184,6 +186,7 @@ TIMED_CHECKS = (
     statuses.check_missed_gaps,
     statuses.check_false_alarms,
     incidents.check_stated_outages,
+    incidents.check_bounds,
 )
 
 

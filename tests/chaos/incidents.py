@@ -2,15 +2,19 @@
 import datetime
 import itertools
 
+import contact
+from harness.topics import outage_bounds
 from history import (
     OBSERVATION,
     RECONNECTING_WRITER,
     SHORTEST_PAUSE,
     WRITERS,
+    commits,
     pauses,
     role_spans,
     timers,
 )
+from schedules import HOST_CHANGES
 
 # The other kinds are about names, the lock or the servers, and say nothing about commits.
 OUTAGES = ("failover", "switchover", "restart", "ongoing", "no-commits")
@@ -70,3 +74,47 @@ def check_stated_outages(history):
         if wrong:
             text = "explain states an outage from %.1f to %.1f s, while all writers committed: %s"
             yield text % (start, end, incident["Summary"])
+
+
+def faults_of(history, event):
+    """Yields what the event has disturbed, as keys of outage_bounds.CAUSES."""
+    kind, program = event["kind"], event.get("program", "agent")
+    if kind in contact.LINK_KINDS:
+        yield "network"
+    elif kind == "switchover":
+        yield kind
+    elif kind in (*contact.MACHINE_KINDS, *HOST_CHANGES) or (kind, program) == ("kill", "host"):
+        yield "host"
+    elif program == "host":
+        yield "pause"
+    elif kind not in ("reload", "maintenance", "clock") and program in outage_bounds.CAUSES:
+        yield program
+    else:
+        return
+    if program in ("agent", "host") and {*event["hosts"]} & {*history["servers"]}:
+        yield "servers"
+
+
+def recording(history):
+    """Returns the run in the format of outage_bounds.py."""
+    times = [0, *(commit.time for commit in commits(history))]
+    return {
+        "began": history["began"],
+        "gaps": outage_bounds.find_gaps(times, history["end"]),
+        "changes": outage_bounds.find_changes(
+            role for role in history["roles"] if role[1] in history["databases"]
+        ),
+        "strict": history["schedule"]["settings"]["replication"] == "strict",
+        "faults": [
+            (event["start"], event["end"], fault, event["hosts"] + event.get("peers", []))
+            for event in history["events"]
+            for fault in faults_of(history, event)
+        ],
+        "journal": history["journal"],
+        "incidents": history["incidents"],
+    }
+
+
+def check_bounds(history):
+    if history["journal"]:
+        yield from outage_bounds.violations(recording(history))

@@ -61,6 +61,8 @@ static bool is_standby_cluster(const json_t *cluster)
 static void put_incident(struct buffer *out, const json_t *incident, uint64_t now_ms)
 {
     const json_t *seconds = json_object_get(incident, "OutageSeconds");
+    const json_t *min = json_object_get(incident, "MinSeconds");
+    const bool has_min = json_number_value(min) >= 1;
     const char *sign = "~";
 
     if (json_is_true(json_object_get(incident, "AtLeast"))) {
@@ -84,6 +86,11 @@ static void put_incident(struct buffer *out, const json_t *incident, uint64_t no
         buffer_append_text(out, "lock regained");
     } else if (seconds == NULL) {
         buffer_printf(out, "no primary for %s%s", sign, age_of(incident, "Time", now_ms).text);
+    } else if (*sign == '>' && !has_min) {
+        buffer_printf(out, "%s, length unknown", json_get_text(incident, "Kind"));
+    } else if (*sign == '<' && has_min) {
+        buffer_printf(out, "%s, %s to %s down", json_get_text(incident, "Kind"),
+                      round_seconds(min).text, round_seconds(seconds).text);
     } else {
         buffer_printf(out, "%s, %s%s down", json_get_text(incident, "Kind"), sign,
                       round_seconds(seconds).text);

@@ -229,7 +229,7 @@ static bool explain_is_late(struct explain *explain, const struct journal_entry 
     return explain->question.last_id != 0 && entry->time_ms > explain->last_ms + EXPLAIN_AFTER_MS;
 }
 
-static struct clue clue_of(const struct journal_entry *entry)
+static struct clue clue_of(const struct journal_entry *entry, struct slice key)
 {
     const struct slice *text = entry->text;
 
@@ -240,10 +240,14 @@ static struct clue clue_of(const struct journal_entry *entry)
                          .node = text[JOURNAL_NODE],
                          .check = text[JOURNAL_CHECK],
                          .service = text[JOURNAL_SERVICE],
+                         .status = text[JOURNAL_STATUS],
                          .detail = text[JOURNAL_DETAIL],
+                         .of_cluster = explain_is_about(entry, JOURNAL_KEY, key),
+                         .of_name = explain_is_of_name(entry),
                          .as_replica = entry_registers_tag(entry, "replica"),
                          .shows = entry_shows(entry),
                          .kind = entry->kind,
+                         .cause = entry->cause,
                          .critical = slice_equal(text[JOURNAL_STATUS], SLICE_LITERAL("critical")),
                          .from_agent = text[JOURNAL_AGENT].size > 0 &&
                                        slice_equal_nocase(text[JOURNAL_AGENT], text[JOURNAL_NODE]),
@@ -267,7 +271,7 @@ static void explain_add(struct explain *explain, struct journal_entry *entry)
     }
     explain->index = entry->index > explain->index ? entry->index : explain->index;
     if (is_clue) {
-        const struct clue clue = clue_of(entry);
+        const struct clue clue = clue_of(entry, question->name);
 
         buffer_append(&explain->clues, &clue, sizeof(clue));
     }
@@ -408,83 +412,54 @@ static void explain_match(struct explain *explain, const struct event *event,
         duration_since_ms(explain->thinned_ms[JOURNAL_RANK_CLUE], entry->time_ms) > RECENT_MS;
 }
 
-/* Finds the first period without the primary's name that ends after the entry `id`, and belongs to
- * the same holder. */
-static void explain_find_unnamed(const struct explain *explain, uint64_t id,
-                                 struct explain_case *found)
-{
-    for (size_t i = 0; i < explain->count && found->unnamed_end.id == 0; i++) {
-        const struct journal_entry entry = explain_get(explain, explain->events[i].id);
-
-        if (!explain_is_of_name(&entry) && !explain_moves_lock(&entry)) {
-            continue;
-        }
-        if (journal_begins_period(entry.kind)) {
-            if (found->unnamed_ms == 0) {
-                found->unnamed_ms = entry.since_ms;
-            }
-        } else if (entry.id <= id) {
-            found->unnamed_ms = 0;
-        } else if (found->unnamed_ms != 0 || explain_moves_lock(&entry)) {
-            found->unnamed_end = entry;
-        }
-    }
-}
-
-/* Appends the Incident for a restart, unless an earlier event has it. A leader repeats its entry
- * until it sees it in the journal. */
-static void explain_add_restart(const struct explain *explain, struct explain_case *found,
-                                struct buffer *out)
+/* Finds the entries about the lock before and after found->entry, and bounds its outage. Returns
+ * false if it is no incident of its own. */
+static bool explain_follow(const struct explain *explain, struct explain_case *found)
 {
     const struct journal_entry *entry = &found->entry;
-
-    for (size_t i = 0; i < explain->count && explain->events[i].id < entry->id; i++) {
-        const struct journal_entry earlier = explain_get(explain, explain->events[i].id);
-
-        if (journal_is_restart(&earlier) && earlier.since_ms == entry->since_ms) {
-            return;
-        }
-        if (journal_is_restart(&earlier) || earlier.kind == JOURNAL_LOCK_ACQUIRED) {
-            found->promoted_ms = earlier.time_ms;
-        }
-    }
-    explain_find_unnamed(explain, entry->id, found);
-    explain_put_restart(out, found, explain->question.now_ms);
-}
-
-/* Finds the entries before and after the end of a cluster's leader lock. */
-static void explain_follow(const struct explain *explain, struct explain_case *found)
-{
-    const struct slice member = explain_member(&found->entry, &(struct slice){0});
+    bool repeated = false, demoted = false;
+    uint64_t standby_ms = 0; /* when the cluster next became a standby cluster */
 
     found->next_end_id = UINT64_MAX;
     for (size_t i = 0; i < explain->count && found->next_end_id == UINT64_MAX; i++) {
-        const struct journal_entry next = explain_get(explain, explain->events[i].id);
+        const struct journal_entry other = explain_get(explain, explain->events[i].id);
 
-        if (next.kind == JOURNAL_FENCE_STOPPED && found->acquired.id == 0 &&
-            slice_equal(next.text[JOURNAL_STATUS], member)) {
-            found->demoted_ms = next.time_ms;
-        }
-        if (next.id <= found->entry.id) {
-            if (next.kind == JOURNAL_LOCK_ACQUIRED || journal_is_restart(&next)) {
-                found->promoted_ms = next.time_ms;
-                found->demoted_ms = 0;
-            } else if (next.kind == JOURNAL_HOLDER_DEMOTED) {
-                found->demoted_ms = next.time_ms;
+        if (other.kind == JOURNAL_PRIMARY_OMITTED || other.kind == JOURNAL_PRIMARY_ADMITTED) {
+            found->tied_service = other.text[JOURNAL_SERVICE];
+        } else if (other.kind == JOURNAL_CLUSTER_DEMOTED) {
+            standby_ms = explain_is_after(entry->time_ms, standby_ms) ? other.time_ms : standby_ms;
+        } else if (other.id < entry->id) {
+            /* A leader repeats its entry about a restart until it sees it in the journal. */
+            repeated |= journal_is_restart(&other) && other.since_ms == entry->since_ms;
+            demoted |= other.kind == JOURNAL_HOLDER_DEMOTED;
+            if (other.kind == JOURNAL_LOCK_ACQUIRED || journal_is_restart(&other)) {
+                found->promoted_id = other.id;
+                found->promoted_ms = other.time_ms;
+                demoted = false;
             }
-            continue;
-        }
-        if (next.kind == JOURNAL_PRIMARY_OMITTED || next.kind == JOURNAL_PRIMARY_ADMITTED) {
-            found->tied_service = next.text[JOURNAL_SERVICE];
-        } else if (explain_moves_lock(&next) && found->acquired.id != 0) {
-            found->next_end_id = next.id;
-        } else if (next.kind == JOURNAL_LOCK_ACQUIRED) {
-            found->acquired = next;
-            explain_find_unnamed(explain, next.id, found);
+        } else if (other.id > entry->id && explain_moves_lock(&other)) {
+            if (explain_moves_lock(entry) && found->acquired.id == 0 &&
+                other.kind == JOURNAL_LOCK_ACQUIRED) {
+                found->acquired = other;
+            } else {
+                found->next_end_id = other.id;
+            }
         }
     }
-    found->kept = found->demoted_ms == 0 && explain_keeps_lock(&found->entry, &found->acquired);
-    found->regained = explain_only_regained(found);
+    found->outage = explain_outage(found);
+    if (journal_is_restart(entry)) {
+        return !repeated;
+    }
+    /* A stop that leads to a demotion or to the end of the lock belongs to that incident. */
+    if (entry->kind == JOURNAL_HOLDER_STOPPED) {
+        return found->outage.writable.ms != 0 &&
+               (explain_is_after(entry->time_ms, standby_ms) ||
+                explain_is_after(standby_ms, found->outage.writable.ms));
+    }
+    found->regained = !demoted && found->outage.stopped_ms == 0 &&
+                      explain_is_same_member(entry, &found->acquired);
+    found->kept = !demoted && explain_keeps_lock(entry, &found->acquired);
+    return !found->kept;
 }
 
 /* Returns true if the member that `demotion` names has given up its lock in `end` as a part of that
@@ -526,7 +501,7 @@ static bool bounds_period(const struct journal_entry *entry, struct slice proble
            (journal_is_of_period(entry->kind) && slice_equal(explain_problem_of(entry), problem));
 }
 
-/* Returns true if `event` ends the lock, and the outage of that change of primary is taken to have
+/* Returns true if `event` ends the lock, and the outage of that change of primary may have
  * begun by the time `since_ms`. */
 static bool explain_change_covers(struct explain *explain, const struct event *event,
                                   uint64_t since_ms)
@@ -538,9 +513,8 @@ static bool explain_change_covers(struct explain *explain, const struct event *e
         return false;
     }
     explain_match(explain, event, &change);
-    explain_follow(explain, &change);
-    return !change.kept && !change.regained &&
-           explain_change_start_ms(&change) <= since_ms + SLACK_MS;
+    return explain_follow(explain, &change) && !change.regained && change.outage.alive_ms != 0 &&
+           !explain_is_after(change.outage.alive_ms, since_ms);
 }
 
 /* Appends the Incident for the period that found->entry opens. It appends nothing if the period was
@@ -596,13 +570,15 @@ static void explain_put_event(struct explain *explain, const struct event *event
     const bool ends_lock =
         explain->question.of_cluster && !explain->filtered && !explain->missed &&
         (found.entry.kind == JOURNAL_LOCK_RELEASED || found.entry.kind == JOURNAL_LOCK_LOST);
+    const bool keeps_lock =
+        journal_is_restart(&found.entry) || found.entry.kind == JOURNAL_HOLDER_STOPPED;
 
     explain_match(explain, event, &found);
     found.demoted = explain_pairs_demotion(explain, &found.entry);
     found.standby = explain_is_of_standby_cluster(explain);
-    if (ends_lock) {
-        explain_follow(explain, &found);
-    }
+    const bool is_outage = (ends_lock || (explain->question.of_cluster && keeps_lock)) &&
+                           explain_follow(explain, &found);
+
     json_open(out, '{');
     explain_put_time(out, "Time", found.entry.time_ms);
     explain_put_words(out, &found);
@@ -615,15 +591,12 @@ static void explain_put_event(struct explain *explain, const struct event *event
     if (journal_is_of_identity(found.entry.kind)) {
         explain_put_identity(out, &found);
     }
-    if (ends_lock && !found.kept) {
+    if (is_outage) {
         explain_put_change(out, &found, explain->question.now_ms);
     }
     if (explain->question.of_cluster && !explain->filtered &&
         journal_begins_period(found.entry.kind)) {
         explain_add_period(explain, &found, out);
-    }
-    if (explain->question.of_cluster && journal_is_restart(&found.entry)) {
-        explain_add_restart(explain, &found, out);
     }
     json_member(out, "Entry");
     explain_put_entry(out, &found.entry);

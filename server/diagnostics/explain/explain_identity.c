@@ -14,6 +14,6 @@ void explain_put_identity(struct buffer *out, const struct explain_case *found)
     json_member_text(out, "Summary",
                      replaced ? "The database has been REPLACED"
                               : "The standby cluster was promoted");
-    explain_put_reason(out, found, false);
+    explain_put_reason(out, found);
     buffer_append_char(out, '}');
 }

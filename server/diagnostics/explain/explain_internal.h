@@ -2,7 +2,8 @@
 #define SERVER_DIAGNOSTICS_EXPLAIN_EXPLAIN_INTERNAL_H
 
 /* Interface between explain.c, which finds related journal entries, explain_timing.c, which decides
- * which of them can be a cause, and explain_text.c, which writes the sentences. */
+ * which of them can be a cause, explain_outage.c, which bounds an outage, and explain_text.c and
+ * explain_incident.c, which write the result. */
 
 #include "server/diagnostics/explain/explain.h"
 
@@ -12,6 +13,9 @@ enum {
     /* A change of primary is described from the entries this long before and after it. */
     EXPLAIN_BEFORE_MS = 10 * 60 * 1000,
     EXPLAIN_AFTER_MS = 2 * 60 * 1000,
+    /* A node is normally marked failed within this time of its failure (docs/reference/cluster.md).
+     * It also covers a check's default interval together with a cycle of Patroni. */
+    DETECTION_MS = 15 * 1000,
     SLACK_MS = 3000, /* tolerated difference between the clocks of two machines */
 };
 
@@ -22,8 +26,9 @@ enum clue_shows { SHOWS_NOTHING, SHOWS_HEALTH, SHOWS_PRIMARY, SHOWS_STANDBY_LEAD
  * check. It holds only the fields that are needed to decide whether the two are related. */
 struct clue {
     uint64_t id, index, time_ms, since_ms;
-    struct slice node, check, service, detail;
+    struct slice node, check, service, status, detail;
     enum journal_kind kind;
+    enum journal_cause cause;
     bool critical; /* The entry's status is critical. */
     /* The write behind the entry came from the node's own agent, which proves that the agent could
      * reach a server at that time. */
@@ -32,6 +37,50 @@ struct clue {
     enum clue_shows shows;
     bool as_replica; /* The entry registers the service of a replica. */
     bool loss;       /* The entry reports packet loss from the node. */
+    bool of_cluster; /* The entry has the leader key that is being explained. */
+    bool of_name;    /* It begins or ends a period in which DNS did not name the lock's holder. */
+};
+
+/* What a clue shows about a member of the cluster. */
+enum sign_kind {
+    SIGN_NONE,
+    SIGN_SERVING, /* It was a writable primary, or a running standby leader. */
+    SIGN_NAMED,   /* The same, and DNS could name it. */
+    SIGN_SILENT,  /* It was out of contact, and may have kept serving. */
+    SIGN_AGENT_START,
+    /* A later renewal of its session refutes none of the remaining kinds. */
+    SIGN_FAILING, /* Its Patroni or the servers said that something was wrong with it. */
+    SIGN_STOPPED, /* It accepted no writes. */
+    SIGN_FENCED,  /* The same, but the time is from the member's clock. */
+};
+
+/* The times of a sign and of an outage are Unix times in milliseconds, or 0 if they are unknown. */
+struct sign {
+    enum sign_kind kind;
+    const char *text; /* the rest of a sentence whose subject is the member */
+    uint64_t ms;
+    uint64_t delay_ms;   /* the longest time by which the symptom follows its failure, or 0 */
+    uint64_t renewed_ms; /* when Patroni renewed its session in the cycle before */
+    uint64_t started_ms; /* when PostgreSQL was started */
+    bool exact;          /* The member's host or the servers were heard until `ms`. */
+    bool of_host;        /* The member's host did not respond. */
+    bool refused;        /* Its host responded, but no Patroni was listening. */
+};
+
+/* The outage began between alive_ms and stopped_ms, and ended between unready_ms and writable.ms.
+ */
+struct explain_outage {
+    uint64_t alive_ms, stopped_ms, unready_ms;
+    struct sign symptom;   /* the first one */
+    uint64_t silent_ms;    /* when the old primary's host was first found silent */
+    struct sign writable;  /* the first sign of a writable primary */
+    struct sign named;     /* when DNS named it */
+    enum clue_shows shown; /* what its service showed then */
+    bool lasts;            /* There is no writable primary yet. */
+    bool superseded;       /* The holder reported another stop before any sign that it served. */
+    bool without_servers;  /* All servers were down after alive_ms. */
+    bool fenced;           /* Its fence has stopped the old primary. */
+    bool rebooted;         /* The host went down, and returned before its lock expired. */
 };
 
 /* The inferred reason why a node stopped responding, or why a client stopped renewing its
@@ -81,18 +130,14 @@ struct explain_case {
     bool sees_node; /* No entry about the node's state was hidden by ACLs, or has been dropped. */
     bool demoted;   /* The lock has ended because its cluster became a standby cluster. */
     bool standby;   /* The cluster is a standby cluster now, and so may have been one then. */
-    /* The remaining fields are for explain_put_change and explain_put_restart. */
-    struct journal_entry acquired; /* the next acquisition of the lock */
-    uint64_t next_end_id;      /* the ID of the entry that ends that acquisition, or UINT64_MAX */
-    struct slice tied_service; /* a service that follows the lock, or empty */
-    /* The first period in which DNS lacked the new primary: when it began, or 0 if there is none,
-     * and the entry that has ended it. */
-    uint64_t unnamed_ms;
-    struct journal_entry unnamed_end;
-    uint64_t promoted_ms; /* when the old holder last became the primary, or 0 */
-    uint64_t demoted_ms;  /* when it has reported a demotion or a stop since, or 0 */
-    bool kept;            /* The lock has only moved to another session (explain_keeps_lock). */
-    bool regained;        /* the result of explain_only_regained */
+    /* The remaining fields are for explain_outage and explain_put_change. */
+    struct journal_entry acquired; /* the next acquisition of a lock that `entry` ends */
+    uint64_t next_end_id;          /* the ID of the entry that next ends the lock, or UINT64_MAX */
+    struct slice tied_service;     /* a service that follows the lock, or empty */
+    uint64_t promoted_id, promoted_ms; /* the entry with which the old holder became the primary */
+    struct explain_outage outage;      /* the result of explain_outage */
+    bool kept;     /* The lock has only moved to another session (explain_keeps_lock). */
+    bool regained; /* The same member has it again, and nothing shows that it had stopped. */
     const struct clue *clues;
     size_t clue_count;
     struct store_txn *txn; /* for the catalog, which says to which instance a check belongs */
@@ -100,13 +145,14 @@ struct explain_case {
 
 /* Appends the JSON members Cause, Summary, Evidence and Advice to an open object. */
 void explain_put_words(struct buffer *out, const struct explain_case *found);
-/* Appends the members Cause and Reason. With `site`, they blame an outage of the whole site. */
-void explain_put_reason(struct buffer *out, const struct explain_case *found, bool site);
-/* These two append the member Incident, for the end of a leader lock and for an election. */
+/* Appends the members Cause and Reason. */
+void explain_put_reason(struct buffer *out, const struct explain_case *found);
+/* Bounds the outage that found->entry shows. That is the end of a leader lock, a
+ * JOURNAL_HOLDER_STOPPED, or an entry for which journal_is_restart is true. Cannot fail. */
+struct explain_outage explain_outage(const struct explain_case *found);
+/* These two append the member Incident, for found->outage and for an election. */
 void explain_put_change(struct buffer *out, const struct explain_case *found, uint64_t now_ms);
 void explain_put_outage(struct buffer *out, const struct explain_case *found);
-/* Appends the member Incident for an entry for which journal_is_restart is true. */
-void explain_put_restart(struct buffer *out, const struct explain_case *found, uint64_t now_ms);
 /* Appends the member Incident for a cluster's demotion in which the lock has kept its holder. */
 void explain_put_demotion(struct buffer *out, const struct explain_case *found);
 /* Appends the member Incident for an entry for which journal_is_of_identity is true. */
@@ -127,11 +173,11 @@ bool explain_was_standby_leader(const struct journal_entry *end, const struct cl
 /* Returns true if the end of a leader lock and its `next` acquisition only apply a new ttl. Patroni
  * then deletes the key and takes it with a new session at once (_update_leader in consul.py). */
 bool explain_keeps_lock(const struct journal_entry *end, const struct journal_entry *next);
-/* Returns true if the same member has taken the lock again, and nothing shows that its PostgreSQL
- * has stopped. A primary outlasts its lock in a pause, in failsafe_mode, and if Patroni hangs. */
-bool explain_only_regained(const struct explain_case *found);
-/* Returns the estimated Unix time in milliseconds at which a change of primary began. */
-uint64_t explain_change_start_ms(const struct explain_case *found);
+/* Returns true if `next` exists, and its session belongs to the same member as that of `end`. */
+bool explain_is_same_member(const struct journal_entry *end, const struct journal_entry *next);
+/* Returns true if the clue comes from the node of the entry's session, and is not about another
+ * member there. Members can share an agent, and Patroni calls its check service:SCOPE/MEMBER. */
+bool explain_is_of_member(const struct clue *clue, const struct journal_entry *entry);
 /* Appends the JSON object for a period in which a cluster had a problem. found->entry has begun it.
  * `end` is the entry that has ended it, or is zeroed if it lasts until `now_ms`. */
 void explain_put_period(struct buffer *out, const struct explain_case *found,
@@ -145,6 +191,12 @@ uint64_t explain_renewed_ms(const struct journal_entry *entry);
 static inline bool explain_moves_lock(const struct journal_entry *entry)
 {
     return entry->kind >= JOURNAL_LOCK_ACQUIRED && entry->kind <= JOURNAL_LOCK_LOST;
+}
+
+/* Returns true if an entry of this kind and with this Detail says that an agent has started. */
+static inline bool explain_is_agent_start(enum journal_kind kind, struct slice detail)
+{
+    return kind == JOURNAL_MEMBER_ALIVE && slice_equal(detail, SLICE_LITERAL("restarted"));
 }
 
 /* Returns true if `time_ms` is later than `limit_ms` by more than two right clocks can differ. */

@@ -149,6 +149,12 @@ static const struct diagnosis unreachable = {
     "host-unreachable", "{Node} became unreachable (host down, network partition or agent crash)",
     "Check {Node} and its network. If the host and its agent were running the whole time, the "
     "cause was the network."};
+static const struct diagnosis rebooted = {
+    "host-unreachable", "the host {Node} went down, and came back before its lock expired",
+    "Find out why {Node} crashed or restarted. Its kernel log may show that."};
+static const struct diagnosis postgres_stopped = {
+    "postgres-stopped", "PostgreSQL crashed, or was stopped or restarted",
+    "No action is needed if that was planned. Otherwise check PostgreSQL's log on {Member}."};
 static const struct diagnosis silent = {
     "holder-stopped",
     "the client stopped renewing the session, although the agent on {Node} was still running",
@@ -219,6 +225,9 @@ static const struct diagnosis fenced_by_lease = {
     "fence-lease", "its lease had ended, because it reached neither the servers nor all members",
     "Check the network of {Status}, and whether the servers and another member's fence were down "
     "together. Patroni starts PostgreSQL again by itself."};
+static const struct diagnosis restarted_after_lease = {
+    "fence-lease",
+    "the fence stopped PostgreSQL when its lease ended, and Patroni started it again", NULL};
 static const struct diagnosis fenced_by_successor = {
     "fence-succeeded", "another member had taken the lock while it still ran as a primary",
     "Find out why Patroni on {Status} did not demote it. That Patroni may be dead or hung."};
@@ -328,6 +337,15 @@ static const struct diagnosis *diagnose(const struct explain_case *found)
     if (found->kept || (found->regained && entry->cause == JOURNAL_STEPPED_DOWN)) {
         return &retaken;
     }
+    if (entry->cause == JOURNAL_STEPPED_DOWN && found->outage.without_servers) {
+        return &site_down;
+    }
+    if (found->outage.rebooted) {
+        return &rebooted;
+    }
+    if (entry->kind == JOURNAL_HOLDER_STOPPED) {
+        return found->outage.fenced ? &restarted_after_lease : &postgres_stopped;
+    }
     if (journal_is_restart(entry)) {
         return &promoted_again;
     }
@@ -375,8 +393,7 @@ static const struct diagnosis *diagnose(const struct explain_case *found)
 
 static bool is_restart(const struct journal_entry *entry)
 {
-    return entry->kind == JOURNAL_MEMBER_ALIVE &&
-           slice_equal(entry->text[JOURNAL_DETAIL], SLICE_LITERAL("restarted"));
+    return explain_is_agent_start(entry->kind, entry->text[JOURNAL_DETAIL]);
 }
 
 static const char *summary_sentence(const struct journal_entry *entry)
@@ -526,9 +543,9 @@ static void put_cause(struct buffer *out, const struct explain_case *found, cons
     json_member_text(out, "Cause", name != NULL ? name : journal_cause_names[found->entry.cause]);
 }
 
-void explain_put_reason(struct buffer *out, const struct explain_case *found, bool site)
+void explain_put_reason(struct buffer *out, const struct explain_case *found)
 {
-    const struct diagnosis *diagnosis = site ? &site_down : diagnose(found);
+    const struct diagnosis *diagnosis = diagnose(found);
     const char *reason = diagnosis->reason;
     struct buffer text = {0};
 

@@ -10,9 +10,7 @@
 #include "server/diagnostics/explain/explain_internal.h"
 
 enum {
-    /* A node is normally marked failed within DETECTION_MS of its failure, and almost always within
-     * DETECTION_SLOW_MS (docs/reference/cluster.md). */
-    DETECTION_MS = 15 * 1000,
+    /* A node is almost always marked failed within this time of its failure. */
     DETECTION_SLOW_MS = 30 * 1000,
     FLAPPING_MS = 10 * 60 * 1000,
 };

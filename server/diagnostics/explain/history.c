@@ -180,6 +180,19 @@ static void record_see_commits(json_t *record, const struct journal_entry *entry
     }
 }
 
+/* Has the last change described again if a member's report may have ended or narrowed its outage.
+ */
+static void history_see_report(struct history *history, const struct journal_entry *entry)
+{
+    json_t *record = json_unconst(history_find(history, entry->text[JOURNAL_KEY]));
+    const json_t *change = json_object_get(record, "LastChange");
+
+    if (entry->time_ms < json_get_u64(record, "Changed") + EXPLAIN_AFTER_MS ||
+        json_object_get(change, "MinSeconds") == NULL) {
+        history_review(history, record, entry->text[JOURNAL_KEY], entry->id);
+    }
+}
+
 /* Opens or ends a period. A repeated entry changes nothing. */
 static void history_see_period(struct history *history, const struct journal_entry *entry)
 {
@@ -210,7 +223,7 @@ static void history_see_period(struct history *history, const struct journal_ent
     if (explain_is_of_name(entry) && opens) {
         record_set(record, "Unnamed", entry->since_ms);
     }
-    /* The outage of the last change lasts until the name returns. */
+    /* The last change is published only when the name returns. */
     if (explain_is_of_name(entry) &&
         json_get_u64(record, "Unnamed") < json_get_u64(record, "Changed") + EXPLAIN_AFTER_MS) {
         history_review(history, record, key, entry->id);
@@ -312,6 +325,8 @@ static void history_read(struct history *history, struct store_txn *txn)
         } else if (entry.kind == JOURNAL_HOLDER_DEMOTED || entry.kind == JOURNAL_CLUSTER_DEMOTED ||
                    journal_is_restart(&entry)) {
             history_see_demotion(history, &entry);
+        } else if (entry.kind == JOURNAL_HOLDER_REPORTED || entry.kind == JOURNAL_FENCE_STOPPED) {
+            history_see_report(history, &entry);
         } else if (journal_is_of_period(entry.kind) && explain_problem_of(&entry).size > 0) {
             history_see_period(history, &entry);
         }

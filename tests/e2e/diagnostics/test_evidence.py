@@ -371,6 +371,7 @@ def test_explain_shows_every_problem_that_status_has_called_critical(server):
     dead.expire()
     dead.start("replica")
     successor.lead()
+    successor.report("primary", **LEADER)
     (failover,) = incidents(server, "dead")
     assert failover["Kind"] == "failover" and failover["OutageSeconds"] >= 15
 

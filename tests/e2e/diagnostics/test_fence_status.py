@@ -198,7 +198,7 @@ def test_explain_names_an_early_failover_and_says_when_and_why_the_fence_stopped
     assert cluster_of(old)["FormerPrimaries"] == []
 
     failover, stop = incidents(server, "cut")
-    assert (failover["Cause"], failover["AtLeast"]) == ("early-failover", True)
+    assert failover["Cause"] == "early-failover" and failover["MinSeconds"] >= 18
     assert (stop["Kind"], stop["Cause"]) == ("fence-stop", "fence-lease")
     assert stop["Time"].startswith(time.strftime("%FT%T", time.gmtime(stopped_s)))
     text = " ".join(server.cli("explain", "cut", "-verbose").stdout.split())

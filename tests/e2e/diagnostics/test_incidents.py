@@ -107,7 +107,7 @@ def test_real_patroni_is_demoted_by_each_lack_of_contact_but_not_by_a_planned_re
 
         faults = [
             (primary.agent.pause, primary.agent.resume, "was paused"),
-            (server.stop, server.start, "had no leader"),
+            (server.stop, server.start, "was without a"),
             (primary.agent.stop, primary.agent.start, "stopped its agent"),
         ]
         for count, (begin, end, text) in enumerate(faults):
@@ -123,8 +123,8 @@ def test_real_patroni_is_demoted_by_each_lack_of_contact_but_not_by_a_planned_re
             )
             (restart,) = restarts(server, SCOPE)[count:]
             print(server.cli("explain", SCOPE).stdout, server.cli("status", SCOPE).stdout)
-            assert restart["AtMost"] and text in restart["Steps"][0]["Text"]
-            assert 3 < restart["OutageSeconds"] < time.monotonic() - begun + 3
+            assert restart["AtMost"] and text in str(restart["Steps"])
+            assert 3 < restart["OutageSeconds"] < time.monotonic() - begun + 15
             wait_for("the status", lambda: last_change(server, SCOPE)["Time"] == restart["Time"])
 
 
@@ -294,7 +294,7 @@ def test_only_a_check_of_the_primarys_own_instance_begins_an_outage(server):
 
 
 @pytest.mark.deep
-def test_the_outage_of_a_failover_lasts_until_the_name_returns(server):
+def test_a_late_name_is_an_incident_of_its_own_after_a_failover(server):
     old, new = healthy(server, "db")
     set_check(new, "_node_maintenance")
     old.expire()
@@ -302,13 +302,13 @@ def test_the_outage_of_a_failover_lasts_until_the_name_returns(server):
     new.lead()
     new.report("primary", **LEADER)
     new.register("primary")
-    begun = time.monotonic()
-    wait_for("a lasting outage", lambda: incidents(server, "db")[0]["Summary"].endswith("so far"))
-    wait_for("the status", lambda: "no primary for" in server.cli("status", "db").stdout)
-    lasted = time.monotonic() - begun
+    wait_for("a missing name", lambda: incidents(server, "db")[-1]["Kind"] == "not-in-dns")
+    failover = incidents(server, "db")[0]
+    assert "OutageSeconds" in failover and "Published" not in failover
+    wait_for("the status", lambda: "Published" not in last_change(server, "db"))
 
     new.write("catalog/deregister", Node=new.node, CheckID="_node_maintenance")
-    assert wait_for("its end", lambda: last_change(server, "db").get("OutageSeconds")) >= lasted
+    wait_for("its end", lambda: last_change(server, "db").get("Published"))
     assert incidents(server, "db")[0]["Steps"][-1]["Text"] == "pg2 appeared in DNS"
 
 

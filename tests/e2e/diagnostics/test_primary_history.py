@@ -1,6 +1,8 @@
 """Tests that a cluster's history is that of its primary, and not that of its leader lock."""
 import contextlib
+import datetime
 import json
+import time
 
 import pytest
 
@@ -138,3 +140,59 @@ def test_only_a_stop_of_postgresql_is_a_restart(recent):
             wait_change(server, "restart")
         kinds = [one["Kind"] for one in changes(server)]
         assert kinds[:4] == 2 * ["lock-regained"] + 2 * ["restart"]
+
+
+def test_the_servers_record_the_last_sign_of_life_before_a_reboot_and_before_a_later_crash():
+    """The waits only separate a renewal from the cycle that follows it."""
+    with Site(1) as site:
+        server = site.servers[0]
+        wait_ties(server)
+        agent = site.start_agent()
+        primary, _ = healthy(server, SCOPE)
+        key = "/v1/kv/%s/leader" % primary.prefix
+
+        def agent_starts():
+            return str(server.get_json("/v1/operator/journal?node=" + agent.name)).count(
+                "restarted"
+            )
+
+        def renew():
+            before = time.time()
+            primary.write("session/renew/" + primary.session)
+            after = time.time()
+            time.sleep(1.2)
+            return before - 0.1, after + 0.1
+
+        def retake_lock():
+            agent.call("DELETE", "%s?cas=%d" % (key, server.get_json(key)[0]["ModifyIndex"]))
+            primary.lead()
+
+        def start_of(incident):
+            return datetime.datetime.fromisoformat(incident["Time"]).timestamp()
+
+        primary.expire()
+        primary.node, primary.ttl = agent.name, "3600s"
+        wait_for("the node", lambda: server.get_json("/v1/catalog/node/" + agent.name))
+        primary.start("primary")
+        primary.lead()
+        first, last = renew()
+        starts = agent_starts()
+        agent.kill()
+        agent.start()
+        wait_for("the agent's return", lambda: agent_starts() > starts)
+        server.call("DELETE", "/v1/kv/%s/members/pg1" % primary.prefix)
+        retake_lock()
+        for role, state in ("demoted", "stopped"), ("replica", "running"), ("primary", "running"):
+            primary.report(role, state)
+        reboot = changes(server)[-1]
+        assert (reboot["Kind"], reboot["Cause"]) == ("restart", "host-unreachable")
+        assert first < start_of(reboot) < last and reboot["MaxSeconds"] > 1
+
+        retake_lock()
+        first, last = renew()
+        primary.report("primary", "crashed")
+        primary.register("replica")
+        primary.report("primary")
+        harmless, crash = changes(server)[-2:]
+        assert (harmless["Kind"], crash["Kind"]) == ("lock-regained", "postgres-restart")
+        assert first < start_of(crash) < last

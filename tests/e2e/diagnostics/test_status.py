@@ -266,7 +266,7 @@ def test_a_response_that_acls_have_emptied_is_no_success():
 
 
 @pytest.mark.default
-def test_the_outage_lasts_from_the_first_symptom_to_the_new_name(one):
+def test_the_outage_lasts_from_before_the_first_symptom_to_the_new_primary(one):
     old, new = pair(one, "shop", one.name)
     begun = time.time()
     old.register("primary", failure="connection refused")
@@ -278,15 +278,17 @@ def test_the_outage_lasts_from_the_first_symptom_to_the_new_name(one):
     promote(old)
     crash, planned = outages(one, "shop")
     assert (crash["Kind"], planned["Kind"]) == ("failover", "switchover")
-    assert 1 <= crash["OutageSeconds"] <= lasted + 1.1
+    assert crash["MinSeconds"] <= min(lasted, crash["OutageSeconds"]) + 0.01
+    assert crash["OutageSeconds"] <= crash["MaxSeconds"] <= lasted + 15.1
     assert [step["Text"] for step in crash["Steps"][1:]] == [
         "pg1 failed its health check",
         "pg1 gave up the lock",
         "pg2 took the lock",
+        "pg2 reported that it was the leader",
         "pg2 was published as the primary",
     ]
     brief = one.cli("explain", "shop").stdout
-    assert "pg2 -> pg1: about" in next(line for line in brief.splitlines() if "->" in line)
+    assert "pg2 -> pg1: " in next(line for line in brief.splitlines() if "->" in line)
     assert "acquired" not in brief
     assert "acquired" in one.cli("explain", "shop", "-verbose").stdout
     assert "switchover, " in one.cli("status").stdout
@@ -408,10 +410,16 @@ def test_no_cluster_is_ok_while_changes_cannot_be_stored(leader_too):
 
 @pytest.mark.default
 def test_an_outage_of_all_servers_is_reported(one):
+    """The log's files are written during the outage, as by a start that finds no leader."""
+    one.stop()
+    shims.preload_clock(one)
+    one.start()
+    one.site.wait_leader()
     old, _ = pair(one, "shop", one.name)
     one.kill()
+    shims.set_clock(one, 5.01 / 24)
     for segment in pathlib.Path(one.data_dir).glob("raft/*.wal"):
-        os.utime(segment, (time.time() - 5 * 3600,) * 2)
+        os.utime(segment, (time.time() + 5 * 3600,) * 2)
     one.start()
     wait_for(
         "the outage",
@@ -422,7 +430,7 @@ def test_an_outage_of_all_servers_is_reported(one):
     promote(old)
     restart = outages(one, "shop")[-1]
     assert restart["Cause"] == "site-down" and restart["OutageSeconds"] > 5 * 3600
-    assert restart["AtMost"]
+    assert restart["AtMost"] and restart["MinSeconds"] < 3600
     step_down(old, switchover=False)
     promote(old)
     assert outages(one, "shop")[-1]["Cause"] != "site-down", "the outage was counted twice"

@@ -216,33 +216,38 @@ struct sequel {
 
 #define UNNAMED(since_s) {JOURNAL_PROBLEM_BEGAN, "not-in-dns", since_s, (since_s) + 12}
 #define NAMED(at_s) {JOURNAL_PROBLEM_ENDED, "not-in-dns", 0, at_s}
-#define DEMOTED {JOURNAL_HOLDER_DEMOTED, "", 0, 1000}
+#define DEMOTED_AFTER(renewed_s) {JOURNAL_HOLDER_DEMOTED, "", renewed_s, 1000}
+#define DEMOTED DEMOTED_AFTER(0)
+#define PAUSED(since_s, at_s) {JOURNAL_NODE_PAUSED, "", since_s, at_s}
 #define PROMOTED(at_s) {JOURNAL_PROBLEM_ENDED, "restart", 1000, at_s}
 
 static const struct {
     const char *name, *kind;
-    int seconds; /* 0 while the outage lasts */
+    int max_s, published_s; /* 0 if they are unknown */
     struct sequel entries[5];
 } sequels[] = {
-    {"the name is still missing", "failover", 0, {UNNAMED(21)}},
-    {"the name returns", "failover", 899, {UNNAMED(21), NAMED(900)}},
-    {"it is lost again", "failover", 49, {UNNAMED(21), NAMED(50), UNNAMED(60)}},
-    {"it is lost only later", "failover", 23, {UNNAMED(40), NAMED(900)}},
-    {"no promotion", "failover", 23, {DEMOTED}},
-    {"a restart", "restart", 4, {DEMOTED, PROMOTED(1004)}},
-    {"a repeated entry", "restart", 4, {DEMOTED, PROMOTED(1004), PROMOTED(1006)}},
-    {"the demotion has been dropped", "restart", 4, {PROMOTED(1004)}},
-    {"a pause", "restart", 24, {DEMOTED, {JOURNAL_NODE_PAUSED, "", 980, 999}, PROMOTED(1004)}},
-    {"an old pause", "restart", 4, {{JOURNAL_NODE_PAUSED, "", 880, 899}, DEMOTED, PROMOTED(1004)}},
+    {"the name is still missing", "failover", 24, 0, {UNNAMED(21)}},
+    {"the name returns", "failover", 24, 900, {UNNAMED(21), NAMED(900)}},
+    {"it is lost again", "failover", 24, 50, {UNNAMED(21), NAMED(50), UNNAMED(60)}},
+    {"it is lost only later", "failover", 24, 24, {UNNAMED(40), NAMED(900)}},
+    {"no promotion", "failover", 24, 24, {DEMOTED}},
+    {"a restart without a sign of life", "restart", 0, 0, {DEMOTED, PROMOTED(1004)}},
+    {"a restart", "restart", 7, 0, {DEMOTED_AFTER(997), PROMOTED(1004)}},
+    {"a repeated entry", "restart", 7, 0, {DEMOTED_AFTER(997), PROMOTED(1004), PROMOTED(1006)}},
+    {"the demotion has been dropped", "restart", 0, 0, {PROMOTED(1004)}},
+    {"a pause", "restart", 24, 0, {DEMOTED, PAUSED(980, 999), PROMOTED(1004)}},
+    {"an old pause", "restart", 0, 0, {PAUSED(880, 899), DEMOTED, PROMOTED(1004)}},
+    {"a pause before a renewal",
+     "restart",
+     7,
+     0,
+     {PAUSED(980, 990), DEMOTED_AFTER(997), PROMOTED(1004)}},
     {"the pause of an earlier restart",
      "restart",
-     4,
-     {{JOURNAL_NODE_PAUSED, "", 960, 980},
-      {JOURNAL_PROBLEM_ENDED, "restart", 981, 984},
-      DEMOTED,
-      PROMOTED(1004)}},
-    {"a stop", "restart", 34, {{JOURNAL_AGENT_STOPPED, "", 0, 970}, DEMOTED, PROMOTED(1004)}},
-    {"a late name", "restart", 500, {UNNAMED(988), DEMOTED, PROMOTED(1004), NAMED(1500)}},
+     0,
+     0,
+     {PAUSED(960, 980), {JOURNAL_PROBLEM_ENDED, "restart", 981, 984}, DEMOTED, PROMOTED(1004)}},
+    {"a stop", "restart", 34, 0, {{JOURNAL_AGENT_STOPPED, "", 0, 970}, DEMOTED, PROMOTED(1004)}},
 };
 
 static void append_sequel(struct fixture *fixture, const struct sequel *sequel, int64_t start_ms)
@@ -283,10 +288,13 @@ static void the_last_change_follows_restarts_and_the_return_of_the_name(void **s
             assert_int_equal(history_update(&histories[k], fixture.store), 0);
             const json_t *record = history_find(&histories[k], text(LEADER_KEY));
             const json_t *change = json_object_get(record, "LastChange");
-            const double seconds = json_number_value(json_object_get(change, "OutageSeconds"));
+            const double seconds = json_number_value(json_object_get(change, "MaxSeconds"));
+            uint64_t published_ms = (uint64_t)start_ms;
 
+            (void)wall_parse(json_get_slice(change, "Published"), &published_ms);
             if (strcmp(json_get_text(change, "Kind"), sequels[i].kind) != 0 ||
-                (int)seconds != sequels[i].seconds) {
+                (int)seconds != sequels[i].max_s ||
+                (int64_t)published_ms != start_ms + 1000 * (int64_t)sequels[i].published_s) {
                 fail_msg("%s: %s", sequels[i].name, json_dumps(record, 0));
             }
             history_deinit(&histories[k]);

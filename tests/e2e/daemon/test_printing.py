@@ -54,6 +54,7 @@ ARGUMENTS = {
     "alias set": "-force a b",
     "event": "-name=e",
     "keyring": "-list",
+    "kv history": "x",
     "kv import": '[{"key":"k"}]',
     "lock": "-monitor-retry=0 k true",
     "migrate": "-from={address}",
@@ -189,6 +190,8 @@ def fill(server, hostile):
     other.scope = scope
     other.start("primary")
     other.lead()
+    server.store("h/initialize", tag)
+    server.store("h/config", json.dumps({tag: tag}))
     server.cli("snapshot", "save", "saved", check=True)
     assert server.put(path, "", flags + "&release=" + holder)
 
@@ -203,6 +206,8 @@ def fill(server, hostile):
         ("kv get", ["-recurse", "k/"], "text", key),
         ("kv get", ["-recurse", "-detailed", "k/"], "text", key),
         ("kv export", ["k/"], "json", key),
+        ("kv history", ["h/config"], "text", tag),
+        ("kv history", ["h/initialize"], "text", tag),
         ("maint", [], "text", reason),
         ("watch", ["-type=nodes"], "json", meta),
         ("watch", ["-type=services"], "json", tag),

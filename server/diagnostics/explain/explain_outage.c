@@ -417,7 +417,8 @@ static void find_later(const struct subject *old, struct explain_outage *outage)
     const uint64_t over_ms = max_u64(outage->unready_ms, outage->writable.ms);
 
     for (const struct clue *clue = found->clues; clue < found->clues + found->clue_count; clue++) {
-        if (clue->id <= found->promoted_id || clue->time_ms <= outage->alive_ms) {
+        if (clue->id <= found->promoted_id || clue->time_ms <= outage->alive_ms ||
+            clue->service.size > 0) {
             continue;
         }
         const enum sign_kind kind = sign_of(old, clue).kind;

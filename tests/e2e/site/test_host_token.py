@@ -85,6 +85,13 @@ def test_the_support_bundle_has_the_status_the_findings_and_the_journal(site, tm
     assert "403" in run(site.agents[0], "debug -capture=logs", 1)
 
 
+def test_the_operators_token_sets_an_alias_and_a_hosts_does_not(site):
+    assert site.server.put("app/hidden", "from that token")
+    run(site.agents[0], "alias set orders shop", 1)
+    command = "alias set orders shop -token-file=%s" % (site.path / "operator.token")
+    assert "leads to master.shop.service.consul" in run(site.agents[0], command)
+
+
 def test_dismiss_accepts_a_scope_that_names_one_cluster(site):
     wait_for(
         "the tie", lambda: clusters(site.server)["service/shop/leader"]["Instances"][0]["Tied"], 60

@@ -43,7 +43,7 @@ def serve(stack, status=200, context=None):
 
 
 def unserved(stack, fault):
-    """Returns an address that refuses a connection, or lets the connection or the handshake hang."""
+    """Returns an address that refuses a connection, or lets it or its handshake hang."""
     port = stack.enter_context(socket.socket())
     port.bind(("127.0.0.1", 0))
     if fault != "refusal":

@@ -1,8 +1,9 @@
-"""Tests `proconsul site status` and doctor's comparison of the hosts, on a site installed by hand."""
+"""Tests `proconsul site status` and doctor's comparison of hosts that are installed by hand."""
 import hashlib
 import json
 import pathlib
 import shutil
+import types
 
 import pytest
 
@@ -11,6 +12,7 @@ from harness.acl import known
 from harness.topics import site_files
 from harness.topics.doctor import findings, finds, run_doctor
 from harness.topics.releases import program_of
+from harness.topics.role import role_imports
 
 DIFFERS = "site-files-differ"
 OF_PATRONI = "config-shop.yml fence-shop.conf server-shop.crt server-shop.key database-ca.pem"
@@ -66,7 +68,7 @@ class InstalledSite:
             self.reload(host)
 
     def expect(self, **wanted):
-        """Waits until the named hosts have these states, and the others agree. Returns the details."""
+        """Waits until the named hosts have these states and the others agree. Returns details."""
         wanted = {
             (host.name, wanted.get(host.name.replace("-", "_"), "agrees")) for host in self.hosts
         }
@@ -178,6 +180,27 @@ def test_a_file_that_was_not_checked_never_agrees(site):
     assert "gossip key" in site.expect(server_1="outdated", db1="outdated", web1="outdated")
 
 
+def test_the_roles_record_covers_the_files_that_it_has_installed(site):
+    files = {path.name: path.read_text() for path in (site.directory.path / "hosts/db1").iterdir()}
+    files = {name: files[name] for name in [*OF_PATRONI.split(), "patroni-shop.yml"]}
+    record = site.db.config_dir / "installed/patroni.sha256"
+    params = {"patroni_dir": str(site.programs), "patroni_unit": "patroni"}
+    system = types.SimpleNamespace(module=types.SimpleNamespace(params=params))
+    with role_imports() as load:
+        role = load("proconsul_record")
+        role.CONFIG_DIR, role.proconsul_patroni.TLS_DIR = site.db.config_dir, str(site.programs)
+        role.proconsul_fence.PATH = str(site.programs / "fence-%s.conf")
+        role.write(system, files)
+        assert site.expect(db1="unchecked") == "config-shop.yml (no record)"
+        (site.programs / "0-config-shop.yml").write_text(role.MARK + files["config-shop.yml"])
+        (site.programs / "fence-shop.conf").write_text(role.MARK + files["fence-shop.conf"])
+        role.write(system, files)
+        site.expect()
+        written = record.stat().st_ino
+        role.write(system, files)
+        assert record.stat().st_ino == written
+
+
 def test_a_digest_confirms_no_guess(site):
     text = 'acl { tokens { default = "password" } }\n'
     site.directory.write("local/hosts/web1.hcl", text)
@@ -195,6 +218,8 @@ def test_a_digest_confirms_no_guess(site):
 def test_an_agent_of_1_3_0_is_unchecked_and_causes_no_finding(site):
     site.web.stop()
     site.web.binary = program_of("1.3.0")
+    path = site.web.config_dir / "site.hcl"
+    path.write_text(path.read_text().replace("check_ca_file", "# unknown to that release"))
     site.web.start()
     assert "older than 1.4" in site.expect(web1="unchecked")
     assert DIFFERS not in finds(site.server, "agent-versions", exactly=False)

@@ -36,7 +36,9 @@ def printed_logins(site, output):
 
 
 def sql(host, query):
-    return host.shell("cd /; runuser -u postgres -- psql -XAt", input=query).stdout.strip()
+    return host.shell(
+        "cd /; runuser -u postgres -- psql -XAt -v ON_ERROR_STOP=on shop", input=query
+    ).stdout.strip()
 
 
 def replicas(site):

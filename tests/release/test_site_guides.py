@@ -190,4 +190,5 @@ def test_recover_from_a_lost_majority(site):
 
 def test_rebuild_the_cluster_from_a_backup(site):
     site.rebuild(site.install_agent, lambda _: site.management)
+    site.roll_out()
     site.wait_healthy()

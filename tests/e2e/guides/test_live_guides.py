@@ -152,5 +152,6 @@ def test_replace_the_leader(site):
 
 
 def test_restore_a_snapshot(site):
+    site.roll_out()
     site.restore_after_a_switchover(site.management)
     site.wait_healthy()

@@ -543,6 +543,10 @@ class GuideSite:
             host.run(script)
             host.run(guide("upgrade", "wait"))
 
+    def roll_out(self) -> None:
+        """Gives all agents the directory's present files, as doctor expects after a change."""
+        self.restart_all(prepare=self.install_agent)
+
     def reload_all(self, name: str, content: str | Config, kind: str = "") -> None:
         for host in self.of(kind):
             host.configure(name, content)

@@ -190,7 +190,7 @@ def fill(server, hostile):
     other.scope = scope
     other.start("primary")
     other.lead()
-    server.store("h/initialize", tag)
+    server.store("h/initialize", tag.encode())
     server.store("h/config", json.dumps({tag: tag}))
     server.cli("snapshot", "save", "saved", check=True)
     assert server.put(path, "", flags + "&release=" + holder)

@@ -11,6 +11,7 @@ import pytest
 
 from harness import PATIENT, Site, run_program, setting_up, wait_for
 from harness.acl import READ_CATALOG, grant, status
+from harness.topics.names import real_cluster
 from harness.topics.patroni_records import healthy, incidents, wait_ties
 
 OLD_ID, NEW_ID = "7300000000000000001", "7300000000000000002"
@@ -280,11 +281,10 @@ def test_all_servers_have_the_history_without_a_journal_and_after_a_restore():
         assert "ends the pause" in fails(server, "kv", "history", "-restore=2", keys["lost"])
 
 
-@pytest.mark.system
+@pytest.mark.deep
 def test_patroni_follows_an_undo_and_its_removal_erases_the_history():
-    with Site(1, PATIENT) as site:
-        server, cluster = site.servers[0], site.start_patroni(1)
-        primary = cluster.wait_primary()
+    with real_cluster(1, recent=False, synchronous_mode=False) as cluster:
+        server, primary = cluster.site.servers[0], cluster.members[0]
         key = "service/%s/config" % primary.scope
         initialize = "service/%s/initialize" % primary.scope
 

@@ -15,7 +15,7 @@ enum {
 
 /* The length of an outage. */
 struct length {
-    uint64_t start_ms;       /* the Unix time from which the figure counts */
+    uint64_t start_ms;       /* the earliest possible start if that is known, or else the latest */
     uint64_t min_ms, max_ms; /* The second is valid only without `at_least`. */
     bool at_least, at_most;  /* There is no upper bound, or it is far from the lower one. */
 };
@@ -150,13 +150,12 @@ static struct length length_of(const struct explain_case *found, uint64_t now_ms
         length.min_ms = duration_since_ms(outage->stopped_ms, unready_ms);
     }
     /* Times in an impossible order show that a clock was wrong. */
-    if (!length.at_least && (explain_is_after(found->entry.time_ms, over_ms) ||
-                             explain_is_after(unready_ms, over_ms))) {
+    if (!length.at_least && explain_is_after(unready_ms, over_ms)) {
         length = (struct length){.at_least = true};
     }
-    if (length.at_least) {
+    if (length.start_ms == 0) {
         length.start_ms = outage->stopped_ms != 0 ? outage->stopped_ms : found->entry.time_ms;
-    } else {
+    } else if (!length.at_least) {
         length.min_ms = min_u64(length.min_ms, length.max_ms);
         length.at_most = found->regained || length.max_ms > length.min_ms + CLOSE_MS;
     }
@@ -221,7 +220,9 @@ static void put_steps(struct buffer *out, const struct explain_case *found, uint
     if (outage->writable.ms != outage->named.ms) {
         put_step(out, start_ms, outage->writable.ms, to, outage->writable.text);
     }
-    put_step(out, start_ms, outage->named.ms, to, outage->named.text);
+    if (outage->named.ms >= outage->writable.ms) {
+        put_step(out, start_ms, outage->named.ms, to, outage->named.text);
+    }
     buffer_append_char(out, ']');
 }
 

@@ -263,7 +263,7 @@ static uint64_t find_silence(const struct subject *old, uint64_t lived_ms,
     for (size_t i = found->clue_count; i-- > 0;) {
         const struct clue *clue = &found->clues[i];
 
-        if (!clue_precedes(found, clue) || clue->time_ms <= lived_ms ||
+        if (!clue_precedes(found, clue) || clue->time_ms < lived_ms ||
             clue->time_ms + REACH_MS < reach_ms) {
             continue;
         }
@@ -310,11 +310,15 @@ static void find_beginning(const struct subject *old, struct explain_outage *out
 
 /* --- the end --- */
 
-/* Takes a sign from the time before the first sign of a writable primary. `same` says that it is
- * about the old primary, whose PostgreSQL was running at `since_ms`. */
+/* Takes a sign from the time until the first certain sign of a writable primary. `same` says that
+ * it is about the old primary, whose PostgreSQL was running at `since_ms`. */
 static void see_return(struct explain_outage *outage, const struct sign *sign, bool same,
                        uint64_t since_ms)
 {
+    if (outage->writable.ms != 0) {
+        outage->writable = sign_serves(sign) ? *sign : outage->writable;
+        return;
+    }
     if (sign->kind == SIGN_STOPPED) {
         outage->unready_ms = max_u64(outage->unready_ms, sign->ms);
         outage->lasts = true;
@@ -337,6 +341,7 @@ static void find_end(const struct subject *next, bool same, struct explain_outag
     const struct explain_case *found = next->found;
     const uint64_t since_ms =
         outage->alive_ms != 0 ? outage->alive_ms : noticed_ms(&found->entry) - SLACK_MS;
+    bool waits = true;
 
     for (const struct clue *clue = found->clues;
          clue < found->clues + found->clue_count && clue->id < found->next_end_id; clue++) {
@@ -353,12 +358,16 @@ static void find_end(const struct subject *next, bool same, struct explain_outag
             outage->superseded = outage->writable.ms == 0;
             return;
         }
-        if (outage->writable.ms == 0 && (holds || (same && !sign_serves(&sign)))) {
+        if (waits && (holds || (same && !sign_serves(&sign)))) {
             see_return(outage, &sign, same, since_ms);
+            /* Patroni registers the primary's service as soon as it has begun the promotion. */
+            waits = !sign_serves(&sign) || clue->kind == JOURNAL_SERVICE_REGISTERED;
         }
-        if (holds && sign.kind == SIGN_NAMED) {
+        if (holds && sign.kind == SIGN_NAMED && outage->named.ms == 0) {
             outage->named = sign;
             outage->shown = clue->shows;
+        }
+        if (!waits && outage->named.ms != 0) {
             return;
         }
     }

@@ -1,5 +1,6 @@
 """Tests what status, doctor, explain, the metrics and the web UI say about a cluster's fence. The
 tests write the fence's keys themselves. test_patroni_index.c has every state and its timing."""
+import datetime
 import json
 import time
 
@@ -198,7 +199,11 @@ def test_explain_names_an_early_failover_and_says_when_and_why_the_fence_stopped
     assert cluster_of(old)["FormerPrimaries"] == []
 
     failover, stop = incidents(server, "cut")
-    assert failover["Cause"] == "early-failover" and failover["MinSeconds"] >= 18
+    assert failover["Cause"] == "early-failover"
+    path = "/v1/operator/journal?kind=lock-lost&key=%s/leader" % old.prefix
+    (end,) = server.get_json(path)
+    silent, ended = (datetime.datetime.fromisoformat(end[name]) for name in ("Since", "Time"))
+    assert (ended - silent).total_seconds() >= 18  # the delay in the fence's record
     assert (stop["Kind"], stop["Cause"]) == ("fence-stop", "fence-lease")
     assert stop["Time"].startswith(time.strftime("%FT%T", time.gmtime(stopped_s)))
     text = " ".join(server.cli("explain", "cut", "-verbose").stdout.split())

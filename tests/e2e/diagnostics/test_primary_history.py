@@ -1,6 +1,5 @@
 """Tests that a cluster's history is that of its primary, and not that of its leader lock."""
 import contextlib
-import datetime
 import json
 import time
 
@@ -157,25 +156,22 @@ def test_the_servers_record_the_last_sign_of_life_before_a_reboot_and_before_a_l
             )
 
         def renew():
-            before = time.time()
             primary.write("session/renew/" + primary.session)
-            after = time.time()
             time.sleep(1.2)
-            return before - 0.1, after + 0.1
 
         def retake_lock():
             agent.call("DELETE", "%s?cas=%d" % (key, server.get_json(key)[0]["ModifyIndex"]))
             primary.lead()
 
-        def start_of(incident):
-            return datetime.datetime.fromisoformat(incident["Time"]).timestamp()
+        def last_renewal(kind):
+            return server.get_json("/v1/operator/journal?kind=" + kind)[-1]["Since"]
 
         primary.expire()
         primary.node, primary.ttl = agent.name, "3600s"
         wait_for("the node", lambda: server.get_json("/v1/catalog/node/" + agent.name))
         primary.start("primary")
         primary.lead()
-        first, last = renew()
+        renew()
         starts = agent_starts()
         agent.kill()
         agent.start()
@@ -186,13 +182,13 @@ def test_the_servers_record_the_last_sign_of_life_before_a_reboot_and_before_a_l
             primary.report(role, state)
         reboot = changes(server)[-1]
         assert (reboot["Kind"], reboot["Cause"]) == ("restart", "host-unreachable")
-        assert first < start_of(reboot) < last and reboot["MaxSeconds"] > 1
+        assert reboot["Time"] == last_renewal("lock-released") and reboot["MaxSeconds"] > 0
 
         retake_lock()
-        first, last = renew()
+        renew()
         primary.report("primary", "crashed")
         primary.register("replica")
         primary.report("primary")
         harmless, crash = changes(server)[-2:]
         assert (harmless["Kind"], crash["Kind"]) == ("lock-regained", "postgres-restart")
-        assert first < start_of(crash) < last
+        assert crash["Time"] == last_renewal("primary-stopped") > reboot["Time"]

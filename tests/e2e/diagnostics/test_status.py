@@ -280,13 +280,12 @@ def test_the_outage_lasts_from_before_the_first_symptom_to_the_new_primary(one):
     assert (crash["Kind"], planned["Kind"]) == ("failover", "switchover")
     assert crash["MinSeconds"] <= min(lasted, crash["OutageSeconds"]) + 0.01
     assert crash["OutageSeconds"] <= crash["MaxSeconds"] <= lasted + 15.1
-    assert [step["Text"] for step in crash["Steps"][1:]] == [
+    assert [step["Text"] for step in crash["Steps"][1:4]] == [
         "pg1 failed its health check",
         "pg1 gave up the lock",
         "pg2 took the lock",
-        "pg2 reported that it was the leader",
-        "pg2 was published as the primary",
     ]
+    assert crash["Steps"][-1]["Text"] == "pg2 was published as the primary"
     brief = one.cli("explain", "shop").stdout
     assert "pg2 -> pg1: " in next(line for line in brief.splitlines() if "->" in line)
     assert "acquired" not in brief

@@ -101,12 +101,12 @@ def possible_causes(recording: Recording, start: float, end: float, node: str) -
 
 def violations(recording: Recording) -> Iterator[str]:
     for start, end, seconds, incidents in episodes(recording):
-        place = "from %.1f to %.1f s" % (start, end)
+        period = "from %.1f to %.1f s" % (start, end)
         least = sum(one.get("MinSeconds", 0) for one in incidents)
         most = sum(one.get("MaxSeconds", math.inf) for one in incidents)
         if not least - TOLERANCE <= seconds <= most + TOLERANCE:
             text = "%s, commits stopped for %.1f s, but explain reports %.1f to %.1f s"
-            yield text % (place, seconds, least, most)
+            yield text % (period, seconds, least, most)
         for one in incidents if seconds else ():
             if one["Cause"] not in possible_causes(recording, start, end, one["Node"]):
-                yield "%s, explain gives the wrong cause %s" % (place, one["Cause"])
+                yield "%s, explain gives the wrong cause %s" % (period, one["Cause"])

@@ -16,6 +16,7 @@ from harness.topics.patroni_records import (
     MemberRecords,
     clusters,
     healthy,
+    incidents,
     wait_ties,
     write_check,
 )
@@ -279,6 +280,22 @@ def test_every_time_is_in_the_browsers_zone(server, page):
         assert len(times) > 1 and all(time.endswith(" UTC+05:30") for time in times), times
     finally:
         page.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": ""})
+
+
+def test_an_outage_is_shown_with_its_bounds(server, page):
+    old, new = healthy(server, "bounded", **SETTINGS)
+    old.expire()
+    new.lead()
+    new.report("primary", **LEADER)
+    new.register("primary")
+
+    def agrees():
+        (incident,) = incidents(server, "bounded")
+        return "MinSeconds" in incident and incident["Summary"] in page.texts(".event strong")
+
+    page.visit("clusters/service/bounded/leader")
+    wait_for("the incident", agrees, 90)
+    page.picture("bounds")
 
 
 @pytest.mark.deep

@@ -30,7 +30,7 @@ export const historyOf = (key) => ({
 function drawVersion(history, version, editor) {
   const { Version, Time, Agent, Address, Token, Deleted, TooLarge, change } = version;
   const present = version === history.Versions[0];
-  const onclick = editor?.restorer(history, version);
+  const onclick = editor && editor.restorer(history, version);
   return h(
     "article.event",
     Time ? clock(Time) : h("small", "Before the history began"),
@@ -57,7 +57,7 @@ function drawVersion(history, version, editor) {
   );
 }
 
-/** Draws the response for `historyOf`. `editor` is undefined if the token may not write the key. */
+/** Draws the response for `historyOf`. `editor` is false if the token may not write the key. */
 export const historyCard = (history, editor) =>
   history?.Versions?.length > 0 &&
   card(

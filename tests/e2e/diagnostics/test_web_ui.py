@@ -78,10 +78,11 @@ def test_a_server_without_a_leader_shows_nothing_green():
     with Site(3, {"ui": True}) as site:
         leader = site.wait_leader()
         for scope in "billing", "search", "shop":
-            healthy(leader, scope, **SETTINGS)
+            healthy(leader, scope, **SETTINGS)[0].own_fence(["pg2"], delay_ms=300000, early=False)
         last, other = [server for server in site.servers if server is not leader]
         with Browser(last) as page:
             page.sees("The site is healthy")
+            page.sees("master.shop.service.consul 10.0.0.1")
             page.picture("healthy")
             leader.kill()
             other.kill()

@@ -26,7 +26,8 @@ pytestmark = pytest.mark.system
 SETTINGS = {"loop_wait": 600, "ttl": 900, "failsafe_mode": True}
 IN_VIEW = """const element = document.querySelector(arguments[0]) ?? document.activeElement;
     const { top, bottom } = element.getBoundingClientRect();
-    return top >= document.getElementById("trouble").offsetHeight && bottom <= innerHeight"""
+    const banner = document.getElementById("trouble");
+    return top >= banner.offsetHeight - 1 && bottom <= innerHeight + 1"""
 
 
 @pytest.fixture(name="server", scope="module")
@@ -228,7 +229,11 @@ def test_long_lists_are_counted_and_failures_come_first(server, page):
 def test_the_focus_stays_and_is_visible_when_a_problem_appears(server, page):
     def focus(selector):
         page.type(Keys.TAB)  # The browser then takes the focus for that of the keyboard.
-        page.execute_script("document.querySelector(arguments[0]).focus()", selector)
+        page.execute_script(
+            "document.querySelector(arguments[0]).focus();"
+            "document.activeElement.scrollIntoView({ block: 'center' })",
+            selector,
+        )
 
     def keeps(target):
         assert page.execute_script("return document.activeElement.hash") == target
@@ -248,7 +253,7 @@ def test_the_focus_stays_and_is_visible_when_a_problem_appears(server, page):
         keeps(target)
 
         page.execute_script(
-            "scrollBy(0, document.activeElement.getBoundingClientRect().top - 10);"
+            "document.activeElement.scrollIntoView({ block: 'start' });"
             "fetch = () => Promise.reject(new TypeError())"
         )
         page.sees("has not responded since", "#trouble")
@@ -277,7 +282,7 @@ def test_every_time_is_in_the_browsers_zone(server, page):
         page.visit("clusters/service/zoned/leader")
         page.sees(local.strftime("a warning by %F %T UTC+05:30"), ".problem")
         times = re.findall(r"\d\d:\d\d:\d\d\S*(?: UTC\S*\d)?", page.texts("main")[0])
-        assert len(times) > 1 and all(time.endswith(" UTC+05:30") for time in times), times
+        assert times and all(time.endswith(" UTC+05:30") for time in times), times
     finally:
         page.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": ""})
 

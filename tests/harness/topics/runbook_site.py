@@ -52,14 +52,14 @@ systemctl daemon-reload
 systemctl start systemd-journald
 systemctl start copy-log ssh
 """
-# The port is that of the deployment guide's second cluster. No fault fills or saves this volume.
+# No fault fills or saves this volume.
 OTHER_CLUSTER = f"""
 mount -t tmpfs -o mode=755 srv /srv
-install -d -o postgres /srv/billing
-cd /; runuser -u postgres -- {pg_bin()}/initdb -N --wal-segsize 1 /srv/billing
-systemd-run --unit=billing --uid=postgres {pg_bin()}/postgres -D /srv/billing -p 5433 -F -B 128
+install -d -o postgres /srv/other
+cd /; runuser -u postgres -- {pg_bin()}/initdb -N --wal-segsize 1 /srv/other
+systemd-run --unit=other --uid=postgres {pg_bin()}/postgres -D /srv/other -p 5434 -F -B 128
 """
-OTHER_POSTMASTER = "systemctl show -P MainPID billing"
+OTHER_POSTMASTER = "systemctl show -P MainPID other"
 FAKE_CLOCK = """[Service]
 Environment=LD_PRELOAD=%s FAKETIME_TIMESTAMP_FILE=/etc/clock FAKETIME_CACHE_DURATION=1
 Environment=FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_FORCE_MONOTONIC_FIX=0 FAKETIME_DISABLE_SHM=1
@@ -377,7 +377,7 @@ class RunbookSite:
             if lost := self._lost_rows(primaries[0]):
                 found.append("%d committed rows are lost" % len(lost))
         for name in DATABASES:
-            ready = pg_bin() + "/pg_isready -h 127.0.0.1 -p 5433"
+            ready = pg_bin() + "/pg_isready -h 127.0.0.1 -p 5434"
             if self.hosts[name].systemd and "accepting" not in self.run(name, ready, check=False):
                 found.append("the other cluster on %s has stopped" % name)
         for key in ("app/owner", "service/shop/initialize", "service/shop/config"):

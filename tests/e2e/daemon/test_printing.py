@@ -31,7 +31,8 @@ ID = "11111111-2222-3333-4444-555555555555"
 LOCAL = """agent, completion, exec, keygen, login, logout, manual, operator log dump,
     operator log verify, site add, site create, site generate, site reissue, site remove,
     site revoke, site rotate, tls ca create, tls cert create, troubleshoot ports, validate,
-    runbook, version, fence, fence hook, fence install, fence remove, operator patroni stopped"""
+    runbook, version, fence, fence hook, fence install, fence remove, operator patroni stopped,
+    site apply, site grant, site status"""
 FROM_FILES = """snapshot decode, snapshot inspect, operator snapshot dump,
     operator snapshot verify"""
 # Apart from errors, these print only their arguments, IDs, numbers and the servers' settings.
@@ -322,6 +323,7 @@ def test_no_command_drops_a_stray_word_or_the_options_after_it(tmp_path, dice):
     requests = []
     # These take any number of words, which are files, hosts or another program's command line.
     lists = "exec, lock, services deregister, services register, site rotate, validate, watch"
+    lists += ", site apply"
     with fake_agent(lambda path: requests.append(path) or (200, b"true")) as address:
         env = os.environ | {"CONSUL_HTTP_ADDR": address}
         lines = ["services register -port=80 web.json", "maint -enable -reason new disk -service x"]

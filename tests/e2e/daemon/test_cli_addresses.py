@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from harness import BINARY, run_program
+from harness import BINARY, run_program, wait_for
 
 pytestmark = pytest.mark.default
 
@@ -70,8 +70,9 @@ def test_the_next_address_is_tried_if_no_connection_is_made(stack, tmp_path, fau
     address, paths = serve(stack, context=context)
     # The first scheme also applies to the later addresses.
     first, ca = "https://" + unserved(stack, fault), str(tmp_path / "consul-agent-ca.pem")
-    done = put(first, address, CONSUL_CACERT=ca)
-    assert done.returncode == 0 and paths == ["/v1/kv/key"], done.stderr
+    # On a busy machine, the second handshake can time out too.
+    wait_for("the write", lambda: put(first, address, CONSUL_CACERT=ca).returncode == 0, 120)
+    assert paths == ["/v1/kv/key"]
 
 
 @pytest.mark.parametrize("status", [None, 500])

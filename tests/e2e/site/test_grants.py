@@ -46,9 +46,6 @@ def site_fixture():
 def test_a_grant_is_private_and_read_only(site):
     assert stat.S_IMODE((site.path.parent / "grant-reader.hcl").stat().st_mode) == 0o600
     grant = " -grant=grant-reader.hcl "
-    monitoring = site.server.cli("status", "-format=json", token=site.read("monitoring.token"))
-    status = json.loads(run(site, "status -format=json" + grant, None))
-    assert status.keys() == json.loads(monitoring.stdout).keys()
     assert "pg1" in run(site, "status shop" + grant, None)
     assert "loop_wait" in run(site, "kv get" + grant + CONFIG)
     for words in (

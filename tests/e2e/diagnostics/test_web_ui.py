@@ -130,6 +130,11 @@ def shown_addresses(page):
     return {row.split()[0]: sorted(re.findall(r"10\.0\.0\.\d+", row)) for row in rows}
 
 
+def as_shown(sentence):
+    """Writes the times in a server's sentence as a browser in UTC does."""
+    return re.sub(r"T(\d\d:\d\d:\d\d)[.\d]*Z", r" \1 UTC", sentence).strip()
+
+
 def diverge(member):
     member.report("replica", **LEADER | {"timeline": 1, "xlog_location": 200 * MIB})
 
@@ -161,7 +166,7 @@ def test_a_diverged_replica_is_neither_named_nor_green(server):
             cause, *effects = clusters(server)["service/shop/leader"]["Problems"]
             links = page.texts(".problem:has(.effect) .runbook a")
             return links == [pathlib.Path(cause["Runbook"]).stem] and page.texts(".effect") == [
-                ("Effect: %s %s" % (one["Summary"], one.get("Detail", ""))).strip()
+                as_shown("Effect: %s %s" % (one["Summary"], one.get("Detail", "")))
                 for one in effects
             ]
 

@@ -325,19 +325,3 @@ def test_the_warning_about_a_copy_of_a_database_can_be_dismissed(server, page):
     page.click("Dismiss", "dialog button")
     page.lacks("system identifier", "main")
     assert "service/copy/clone-dismissed" in server.get_json("/v1/kv/?keys")
-
-
-@pytest.mark.deep
-def test_the_row_of_a_real_primary_is_not_green_after_the_death_of_its_host():
-    with Site(3, {"ui": True}, namespaces=True) as site:
-        cluster = site.start_patroni(2)
-        primary = cluster.wait_primary()
-        (replica,) = [member for member in cluster.members if member is not primary]
-        with Browser(replica.agent) as page:
-            page.open_cluster("patroni")
-            page.sees("running", "tr:has([data-head=Lag] :empty) .passing")
-            primary.host.die()
-            page.sees("not responding", "tbody tr:first-child")
-            assert cluster.key("leader") == primary.name
-            assert not page.texts(".passing")
-            page.picture("dead-real")

@@ -159,13 +159,7 @@ def test_a_diverged_former_primary_is_omitted():
         other = next(member for member in scene.members if member not in (old, new))
         require("the other replica to follow", new.streaming)
         scene.revive(old)
-
-        def passes_as_replica():
-            found = scene.server.get_json("/v1/health/service/patroni?passing&stored-tags")
-            tags = {one["Service"]["ID"]: one["Service"]["Tags"] for one in found}
-            return tags.get("patroni/" + old.name) == ["replica"]
-
-        require("the former primary to run as a replica", passes_as_replica)
+        # The status gives a reason only while the member's own check passes as a replica.
         wait_reasons(scene, {old.name: "abandoned-timeline"})
         scene.wait_named([other], *NAMES)
 

@@ -296,10 +296,11 @@ static bool replica_is_eligible(const struct model *model, const struct member *
     if (home.size == 0) {
         return true;
     }
-    if (slice_equal(site, home)) {
-        return !model->config->sync_remote_only;
+    if (site.size == 0) {
+        return !model->config->sync_needs_site;
     }
-    return !model->config->sync_local_only && (site.size > 0 || !model->config->sync_remote_only);
+    return !(slice_equal(site, home) ? model->config->sync_remote_only
+                                     : model->config->sync_local_only);
 }
 
 static enum patroni_outcome replica_acknowledges(const struct model *model,

@@ -116,6 +116,8 @@ static void read_modes(struct patroni_config *config, const struct slice *values
     config->sync_count = read_number(values, SYNC_COUNT, 1, &config->unclear_mode);
     config->sync_local_only = patroni_json_is(values[CROSS_SITE], "local_only");
     config->sync_remote_only = patroni_json_is(values[CROSS_SITE], "remote_only");
+    config->sync_needs_site =
+        patroni_json_is(values[CROSS_SITE], "local_only remote_only prefer_local prefer_remote");
     config->has_slots = patroni_json_is_true(values[SLOTS]);
 }
 

@@ -28,7 +28,8 @@ struct patroni_config {
     int64_t sync_count;    /* synchronous_node_count */
     bool has_source_host;  /* A standby cluster without one reads only the WAL archive. */
     bool has_slots;
-    bool sync_local_only, sync_remote_only; /* synchronous_cross_site, since Patroni 5 */
+    /* What synchronous_cross_site demands of a synchronous standby, since Patroni 5. */
+    bool sync_local_only, sync_remote_only, sync_needs_site;
 
     /* These are as written. patroni_config_timeouts returns those that are in effect. */
     int64_t ttl_s, loop_wait_s, retry_s;

@@ -435,6 +435,9 @@ static void strict_mode_of_patroni_5_waits_for_an_eligible_standby(void **state)
         {"remote_only", "", AT("x"), AT("y"), false},
         {"remote_only", "", AT("x"), "", true},
         {"prefer_remote", "", AT("x"), AT("x"), false},
+        {"prefer_remote", "", AT("x"), "", true},
+        {"prefer_local", "", AT("x"), "", true},
+        {"balanced", "", AT("x"), "", false},
     };
     struct scene scene;
 

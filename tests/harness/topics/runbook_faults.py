@@ -636,8 +636,8 @@ def copy_promoted(site: RunbookSite) -> None:
         "consul": {"token": token, "checks": []},
         "restapi": {"listen": address + ":8009"},
         "postgresql": {
-            "listen": "0.0.0.0:5433",
-            "connect_address": address + ":5433",
+            "listen": "127.0.0.1,%s:5434" % address,
+            "connect_address": address + ":5434",
             "data_dir": "/var/lib/postgresql/standby",
             "bin_dir": pg_bin(),
             "pgpass": "/var/lib/postgresql/standby.pgpass",
@@ -647,6 +647,8 @@ def copy_promoted(site: RunbookSite) -> None:
     }
     site.run("db-13", "cat >/etc/patroni/standby.yml", stdin=json.dumps(config))
     site.run("db-13", "systemctl stop patroni")
-    as_postgres(site, "db-13", "cp -a patroni standby; rm standby/patroni.dynamic.json")
+    promote = """cp -a patroni standby; rm standby/patroni.dynamic.json standby/standby.signal
+        pg_ctl start -D standby -t 300 -l log -o '-p 5434'"""
+    as_postgres(site, "db-13", promote)
     site.run("db-13", "systemctl start patroni; systemctl enable --now patroni@standby")
     site.wait_output("app-21", "proconsul status", "same system")

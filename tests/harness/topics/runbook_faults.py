@@ -642,13 +642,14 @@ def copy_promoted(site: RunbookSite) -> None:
             "bin_dir": pg_bin(),
             "pgpass": "/var/lib/postgresql/standby.pgpass",
             "authentication": {"superuser": login, "replication": login},
-            "pg_hba": ["local all,replication all trust", "host all,replication all all md5"],
         },
     }
     site.run("db-13", "cat >/etc/patroni/standby.yml", stdin=json.dumps(config))
     site.run("db-13", "systemctl stop patroni")
     promote = """cp -a patroni standby; rm standby/patroni.dynamic.json standby/standby.signal
-        pg_ctl start -D standby -t 300 -l log -o '-p 5434'"""
+        echo 'host all all all md5' >standby/pg_hba.conf
+        pg_ctl start -D standby -t 300 -l log -o "-p 5434 --hba-file=$PWD/standby/pg_hba.conf"
+        """
     as_postgres(site, "db-13", promote)
     site.run("db-13", "systemctl start patroni; systemctl enable --now patroni@standby")
     site.wait_output("app-21", "proconsul status", "same system")

@@ -415,9 +415,9 @@ def test_the_web_ui_shows_the_findings_without_polling_the_run(site):
         assert "The site is healthy" not in page.texts("main")[0]
         page.execute_script(
             """const real = fetch;
-            window.audits = [];
+            window.runs = [];
             fetch = (url, options) => {
-              if (url.includes("operator/doctor")) audits.push(Date.now());
+              if (url.includes("operator/doctor")) runs.push(Date.now());
               return real(url, options);
             };"""
         )
@@ -425,9 +425,9 @@ def test_the_web_ui_shows_the_findings_without_polling_the_run(site):
         page.click("Overview")
         site.servers[2].kill()
         page.sees("One more server failure would lose quorum.")
-        # While a finding stands, the page repeats the audit, but not with each poll or visit.
-        audits = page.execute_script("return audits")
-        assert all(later - earlier >= 5000 for earlier, later in zip(audits, audits[1:]))
+        # While a finding stands, the page runs doctor again, but not with each poll or visit.
+        runs = page.execute_script("return runs")
+        assert all(later - earlier >= 5000 for earlier, later in zip(runs, runs[1:]))
         site.servers[2].start()
         assert site.agents[0].reload()[0] == 200
         finds(site.servers[0], "")

@@ -92,7 +92,7 @@ def test_each_part_appears_when_its_own_data_arrives(server, page):
     page.sees("History", "h2")
 
 
-def test_every_name_is_listed_with_the_answer_of_dns(server, page):
+def test_every_name_is_listed_with_the_addresses_in_dns(server, page):
     def agrees(*names):
         shown = {row.split()[0]: re.findall(r"10\.0\.0\.\d+", row) for row in page.texts(".lookup")}
         names = [name + ".service.consul" for name in names]
@@ -146,19 +146,19 @@ def test_nothing_on_a_failed_host_is_green(server, page):
 
 
 @pytest.mark.deep
-def test_a_repaired_finding_of_the_audit_ends_by_itself(server, page):
+def test_a_repaired_finding_of_doctor_ends_by_itself(server, page):
     finding = ".problem:has(.note)"
-    primary, _ = healthy(server, "audited", **SETTINGS | {"ttl": 20, "retry_timeout": 30})
+    primary, _ = healthy(server, "examined", **SETTINGS | {"ttl": 20, "retry_timeout": 30})
     page.visit("overview")
 
-    def audited():
+    def is_reported():
         page.execute_script("document.querySelector('section > p > button')?.click()")
         return any("retry_timeout" in text for text in page.texts(finding))
 
-    wait_for("the finding", audited, 120)
+    wait_for("the finding", is_reported, 120)
     page.sees("The audit saw this ", finding)
-    page.picture("audited")
-    primary.write("kv/service/audited/config", **SETTINGS)
+    page.picture("examined")
+    primary.write("kv/service/examined/config", **SETTINGS)
     wait_for("its end", lambda: not any("retry_timeout" in one for one in page.texts(finding)), 240)
 
 

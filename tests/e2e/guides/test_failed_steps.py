@@ -17,7 +17,7 @@ def test_a_failed_pg_upgrade_does_not_start_the_empty_cluster(tmp_path):
     its identifier has been published."""
     for name in ("patroni", "new"):
         (tmp_path / name).mkdir()
-    programs = "runuser() { false; }; sed() { :; }; systemctl() { echo started; }\n"
+    programs = "runuser() { false; }; find() { :; }; systemctl() { echo started; }\n"
     script = programs + guide("maintenance", "upgrade-primary")
     done = run_program(["sh", "-c", script], cwd=tmp_path, check=False)
     assert done.returncode != 0 and "started" not in done.stdout

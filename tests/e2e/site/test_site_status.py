@@ -67,8 +67,9 @@ class InstalledSite:
             self.install(host)
             self.reload(host)
 
-    def expect(self, **wanted):
-        """Waits until the named hosts have these states and the others agree. Returns details."""
+    def expect(self, *texts, **wanted):
+        """Waits until the named hosts have these states and the others agree. Returns the details,
+        which must contain `texts`, because a slow host is also unchecked for a while."""
         wanted = {
             (host.name, wanted.get(host.name.replace("-", "_"), "agrees")) for host in self.hosts
         }
@@ -82,7 +83,8 @@ class InstalledSite:
             details[:] = [row["Detail"] for row in rows if row["State"] != "agrees"]
             agree = all(row["State"] in ("agrees", "noted") for row in rows)
             assert (done.returncode == 0) == (agree and bool(rows))
-            return {(row["Host"], row["State"]) for row in rows} == wanted
+            states = {(row["Host"], row["State"]) for row in rows}
+            return states == wanted and all(text in "; ".join(details) for text in texts)
 
         wait_for("the states %s" % wanted, matches, 120)
         return "; ".join(details)
@@ -166,7 +168,7 @@ def test_a_file_that_was_not_checked_never_agrees(site):
     record = site.db.config_dir / "installed/patroni.sha256"
     lines = record.read_text().splitlines()
     record.write_text("\ufeff" + "\r\n".join([*lines[1:], "nonsense"]))
-    assert site.expect(db1="unchecked") == "config-shop.yml (no record)"
+    assert site.expect("no record", db1="unchecked") == "config-shop.yml (no record)"
     record.write_text("\n".join([lines[0].replace(str(site.programs) + "/", ""), *lines[1:]]))
     assert site.expect(db1="noted,agrees") == "config-shop.yml"
 
@@ -174,8 +176,7 @@ def test_a_file_that_was_not_checked_never_agrees(site):
     (site.programs / "server-shop.key").unlink()
     (site.web.config_dir / "ca.pem").unlink()
     (site.web.config_dir / "ca.pem").mkdir()
-    details = site.expect(db1="edited", web1="unchecked")
-    assert "server-shop.key (missing)" in details and "ca.pem (unreadable)" in details
+    site.expect("server-shop.key (missing)", "ca.pem (unreadable)", db1="edited", web1="unchecked")
 
     site.directory.run("rotate gossip-key")
     assert "gossip key" in site.expect(server_1="outdated", db1="outdated", web1="outdated")
@@ -192,7 +193,7 @@ def test_the_roles_record_covers_the_files_that_it_has_installed(site):
         role.CONFIG_DIR, role.proconsul_patroni.TLS_DIR = site.db.config_dir, str(site.programs)
         role.proconsul_fence.PATH = str(site.programs / "fence-%s.conf")
         role.write(system, files)
-        assert site.expect(db1="unchecked") == "config-shop.yml (no record)"
+        assert site.expect("no record", db1="unchecked") == "config-shop.yml (no record)"
         (site.programs / "0-config-shop.yml").write_text(role.MARK + files["config-shop.yml"])
         (site.programs / "fence-shop.conf").write_text(role.MARK + files["fence-shop.conf"])
         role.write(system, files)
@@ -222,7 +223,7 @@ def test_an_agent_of_1_3_0_is_unchecked_and_causes_no_finding(site):
     path = site.web.config_dir / "site.hcl"
     path.write_text(path.read_text().replace("check_ca_file", "# unknown to that release"))
     site.web.start()
-    assert "older than 1.4" in site.expect(web1="unchecked")
+    site.expect("older than 1.4", web1="unchecked")
     assert DIFFERS not in finds(site.server, "agent-versions", exactly=False)
 
 

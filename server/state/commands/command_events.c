@@ -188,6 +188,8 @@ static void search_member(struct search *search, struct slice key, struct slice 
     const struct slice state = member_field(value, "state"), role = member_field(value, "role");
     const struct slice old_state = member_field(old.value, "state");
     const struct slice old_role = member_field(old.value, "role");
+    /* A standby leader passes through this role while PostgreSQL keeps running. */
+    const bool promoting = patroni_json_is(state, "running") && patroni_json_is(role, "promoted");
 
     /* The state machine records the demotion of a whole cluster. */
     if (holds && shows_demotion(old.value, value) && !is_standby_cluster(search->txn, prefix)) {
@@ -200,7 +202,8 @@ static void search_member(struct search *search, struct slice key, struct slice 
         return;
     } else if (!holds || (slice_equal(state, old_state) && slice_equal(role, old_role))) {
         return;
-    } else if (command_events_leads(old_state, old_role) && !command_events_leads(state, role)) {
+    } else if (command_events_leads(old_state, old_role) && !command_events_leads(state, role) &&
+               !promoting) {
         entry.kind = JOURNAL_HOLDER_STOPPED;
     } else {
         entry.kind = JOURNAL_HOLDER_REPORTED;

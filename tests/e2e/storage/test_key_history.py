@@ -256,6 +256,17 @@ def test_explain_says_when_the_cluster_has_become_another(server, scope, name, s
     assert NEW_ID not in json.dumps(server.get_json("/v1/operator/journal"))
 
 
+def test_the_promotion_of_a_standby_cluster_is_no_restart_of_postgresql(server):
+    leader, _ = healthy(server, "rises")
+    edit(server, "rises", STANDBY)
+    leader.report("standby_leader")
+    edit(server, "rises", {})
+    for role in "promoted", "primary":
+        leader.report(role)
+    kinds = [one["Kind"] for one in incidents(server, "rises")]
+    assert "promotion" in kinds and "postgres-restart" not in kinds
+
+
 def test_all_servers_have_the_history_without_a_journal_and_after_a_restore():
     with Site(3, PATIENT | {"disable_journal": True}) as site:
         server = site.servers[0]

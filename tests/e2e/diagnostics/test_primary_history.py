@@ -142,7 +142,7 @@ def test_only_a_stop_of_postgresql_is_a_restart(recent):
 
 
 def test_the_servers_record_the_last_sign_of_life_before_a_reboot_and_before_a_later_crash():
-    """The waits only separate a renewal from the cycle that follows it."""
+    """The waits only separate a renewal from the requests before and after it."""
     with Site(1) as site:
         server = site.servers[0]
         wait_ties(server)
@@ -156,6 +156,7 @@ def test_the_servers_record_the_last_sign_of_life_before_a_reboot_and_before_a_l
             )
 
         def renew():
+            time.sleep(0.1)
             primary.write("session/renew/" + primary.session)
             time.sleep(1.2)
 

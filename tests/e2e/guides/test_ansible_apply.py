@@ -251,7 +251,7 @@ def test_existing_data_and_foreign_files_are_left_alone(site):
 def test_a_run_that_is_killed_can_be_repeated(site):
     new = site.hosts[11], site.boot(15)
     site.run("proconsul site add -database db-15=10.0.0.15,db-11 -scope third -port 5450")
-    site.kill_apply(new[1], "pgrep -f '[d]pkg .*--unpack'")
+    site.kill_apply(new[1], "grep -q ' install proconsul:' /var/log/dpkg.log")
     site.kill_apply(new[1], "test -e /etc/proconsul.d/host.hcl")
     site.kill_apply(new[1], "test -e /usr/lib/postgresql")
     site.kill_apply(new[0], "test -e /etc/patroni/third.yml")

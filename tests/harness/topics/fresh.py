@@ -46,6 +46,8 @@ install -D -o deploy {{0}}/key.pub /home/deploy/.ssh/authorized_keys
 install -D {{0}}/key.pub /root/.ssh/authorized_keys
 systemctl start ssh
 """
+# The workers of Ansible 2.19 have sessions of their own.
+KILL_RUN = "pkill -KILL -s $(ps -o sid= -C ansible-playbook | sort -u | xargs | tr ' ' ,)"
 # The host 14 admits only root, and the others a user with sudo.
 SSH_CONFIG = f"""Host {SUBNET}14
 User root
@@ -141,7 +143,7 @@ class FreshSite:
                 1800,
                 interval=0.2,
             )
-            self.run("pkill -KILL -s $(ps -o sid= -C ansible-playbook | sort -u)")
+            self.run(KILL_RUN)
             for other in self.hosts.values():
                 other.shell(HANG_UP)
         assert running.result().returncode != 0

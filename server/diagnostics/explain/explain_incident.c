@@ -389,6 +389,7 @@ void explain_put_outage(struct buffer *out, const struct explain_case *found)
     explain_put_time(out, "Time", start_ms != 0 ? start_ms : election->time_ms);
     if (start_ms != 0) {
         json_member_double(out, "OutageSeconds", explain_seconds(start_ms, election->time_ms));
+        json_member_bool(out, "AtMost", true);
         json_member_format(out, "Summary", "%s for up to %s", what,
                            duration_round(duration_since_ms(start_ms, election->time_ms)).text);
     } else {

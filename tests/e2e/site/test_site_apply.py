@@ -205,6 +205,30 @@ def test_which_members_start(role, shop, reports, keys, started):
     assert starts == started.split()
 
 
+def test_only_a_new_database_is_created(role, shop):
+    entries, scripts = {}, []
+    member = mock.Mock(scope="shop", psql=scripts.append, read_keys=lambda: entries)
+    member.module.params = {"timeout": -1}
+    member.keys.write = lambda values, _: entries.update(
+        {name: {"Value": value} for name, value in values.items()}
+    )
+    script = (shop.path / "roles/shop/create.sql").read_text()
+    added = script[script.rindex("\n\n") + 1 :].replace("shop", "till")
+    for text in (script, script, script + added, script + added):
+        member.secrets = {"roles": text}
+        role.member.ClusterMember.create_roles(member)
+    assert [re.findall(r'CREATE DATABASE "(\w+)"', one) for one in scripts] == [["shop"], ["till"]]
+    assert all("cluster_name" in one for one in scripts)
+
+
+def test_new_members_alone_do_not_change_the_dynamic_configuration(role):
+    keys = mock.Mock(read=lambda: {"config": {"Value": '{"ttl": 30}'}})
+    facts = {"scope": "shop", "dynamic": {"ttl": 30, "deleted": 1}, "installed": None}
+    with pytest.raises(role.base.Failure, match="Include one of its other hosts"):
+        role.dynamic.try_update(None, mock.Mock(), keys, facts)
+    keys.write.assert_not_called()
+
+
 def merged(role, base, wanted, current):
     merge = role.dynamic.Merge()
     return merge.value("", base, wanted, current), merge.conflicts

@@ -113,8 +113,16 @@ def login(system: System) -> Result:
 STEPS = {step.__name__: step for step in (scan, prepare, start, status, login)}
 
 
+class UnloggedModule(AnsibleModule):
+    """Ansible writes a module's arguments to the host's syslog, and a dynamic configuration can
+    have a password. With no_log, each of its values would be masked in the messages too."""
+
+    def log(self, msg: Any, log_args: Any = None) -> None:
+        pass
+
+
 def main() -> None:
-    module = AnsibleModule(
+    module = UnloggedModule(
         {
             "step": {"required": True, "choices": list(STEPS)},
             "members": {"type": "list", "elements": "dict", "default": []},

@@ -143,6 +143,12 @@ def try_update(_: Any, system: System, keys: Keys, facts: Dict[str, Any]) -> Non
         return
     # The cluster was created from the installed file, unless it has a record.
     base = record or (facts["installed"] or {}).get("dcs")
+    if base is None:
+        raise Failure(
+            "Only new members of %s are part of this run, so edits of its dynamic configuration "
+            "cannot be told from generated settings. Include one of its other hosts."
+            % facts["scope"]
+        )
     merge = Merge()
     merged = merge.value("", base, facts["dynamic"], current)
     if merge.conflicts:

@@ -24,7 +24,7 @@ Entries = Dict[str, Dict[str, Any]]
 BIN_DIR = "/usr/lib/postgresql/%s/bin"
 DEBIAN_VERSIONS = {"bookworm": "15", "trixie": "17"}  # for a host whose apt has no lists yet
 NO_MAIN_CLUSTER = "/etc/postgresql-common/createcluster.d/proconsul.conf"
-ROLES_RECORD = "site-roles"  # a key with the checksum of the create.sql that has run
+ROLES_RECORD = "site-roles"  # a key with the checksums of the parts of create.sql that have run
 
 
 def client_package() -> str:
@@ -197,16 +197,16 @@ class ClusterMember:
         )
 
     def create_roles(self) -> None:
-        """Runs each version of the script once, so that a database that was dropped stays so."""
-        entries, script = self.read_keys(), self.secrets["roles"]
-        checksum = hashlib.sha256((entries["initialize"]["Value"] + script).encode()).hexdigest()
-        if not script or entries.get(ROLES_RECORD, {}).get("Value") == checksum:
-            return
-        if self.system.record("ran: roles/%s/create.sql" % self.scope):
-            self.psql(script)
-            proconsul.wait(
-                self.module, lambda _: self.keys.write({ROLES_RECORD: checksum}, self.keys.read())
-            )
+        """Runs each version of a database's part of the script once, so that a database that was
+        dropped stays so. Blank lines separate these parts, and the first one is a guard."""
+        guard, *parts = self.secrets["roles"].split("\n\n")
+        sums = {hashlib.sha256(part.strip().encode()).hexdigest(): part for part in parts}
+        done = self.read_keys().get(ROLES_RECORD, {}).get("Value", "").split()
+        due = [part for checksum, part in sums.items() if checksum not in done]
+        if due and self.system.record("ran: roles/%s/create.sql" % self.scope):
+            self.psql("\n".join([guard, *due, ""]))
+            record = {ROLES_RECORD: " ".join(sums)}
+            proconsul.wait(self.module, lambda _: self.keys.write(record, self.keys.read()))
 
     def name_pending_restart(self) -> None:
         def check_applied(_: Any) -> None:

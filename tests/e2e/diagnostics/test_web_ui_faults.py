@@ -251,7 +251,7 @@ def test_no_error_outlasts_a_restart_of_the_agent(site, page):
 def test_a_hidden_name_looks_like_a_missing_one(site, page):
     def current_text():
         (text,) = page.texts("body")
-        return "The present state is unknown" not in text and text
+        return not re.search("The present state is unknown|Error reading the status", text) and text
 
     page.sign_in(grant(site.servers[0], 'key_prefix "" { policy = "read" }'))
     for path, hidden, missing in (

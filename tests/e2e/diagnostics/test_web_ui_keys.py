@@ -265,7 +265,7 @@ def test_a_draft_outlasts_its_token(server, page):
     page.sees("The token is no longer valid", "#identity")
     page.picture("token-expired")
     page.fill("#token", MASTER)
-    page.click("Sign in")
+    page.type(Keys.ENTER)
     page.sees("Signed in as", "#identity")
     page.sees("Modified at index")
     page.click("Save", "main button")
@@ -300,9 +300,7 @@ def test_an_earlier_setting_is_shown_restored_and_erased(server, page):
         "ttl 900 40",
         'standby_cluster.host "a" (none)',
     ]
-    page.screen(1200, 1100)
     page.picture("key-history")
-    page.screen(1200, 800)
     restore(2)
     page.sees("standby", "dialog .warning")
     server.store(key, json.dumps(SETTINGS | {"ttl": 50}))

@@ -138,7 +138,7 @@ def test_nothing_on_a_failed_host_is_green(server, page):
     page.picture("dead-primary")
     page.visit("overview")
     page.sees("dead", ".clusters a")
-    assert not page.texts(".clusters .passing")
+    wait_for("no green cluster", lambda: not page.texts(".clusters .passing"), 90)
     for path in "nodes?q=dead-1", "nodes/dead-1", "services/dead?q=dead-1":
         page.visit(path)
         page.sees("", "td .unknown")
@@ -200,7 +200,8 @@ def test_a_search_is_only_text_and_keeps_the_address(server, page, dice):
 
     page.get(page.home + "ui/?dc=dc1&more=1")
     page.fill("[type=search]", "found")
-    assert page.current_url == page.home + "ui/?dc=dc1&more=1#/overview?q=found"
+    address = page.home + "ui/?dc=dc1&more=1#/overview?q=found"
+    wait_for("the search in the address", lambda: page.current_url == address, 90)
 
 
 def test_long_lists_are_counted_and_failures_come_first(server, page):
@@ -222,7 +223,7 @@ def test_long_lists_are_counted_and_failures_come_first(server, page):
     page.sees("Failing instances: 1 of 30", "h2")
     page.sees("and 21 more", "[data-head=Answer]")
     assert page.texts("[data-head=Output]") == ["output of web-29"]
-    assert page.execute_script(IN_VIEW, "[data-head=Output]")
+    wait_for("the failure in view", lambda: page.execute_script(IN_VIEW, "[data-head=Output]"), 90)
     page.picture("failing-instance")
 
 
@@ -267,20 +268,25 @@ def test_every_time_is_in_the_browsers_zone(server, page):
     def down():
         return clusters(server)["service/zoned/leader"].get("DownReplicas")
 
+    def shows_due_time():
+        """The time moves when the server learns that the replica was stopped on purpose."""
+        due = datetime.datetime.fromisoformat(wait_for("the notice", down)[0]["WarningAt"])
+        local = due.astimezone(zoneinfo.ZoneInfo("Asia/Kolkata"))
+        return local.strftime("a warning by %F %T UTC+05:30") in "".join(page.texts(".problem"))
+
     healthy(server, "zoned", **SETTINGS)
     stopped = MemberRecords(server, "zoned", 3)
     stopped.report("replica", **REPLICA)
     assert not down()
     stopped.report("replica", "stopped")
     stopped.expire()
-    due = datetime.datetime.fromisoformat(wait_for("the notice", down)[0]["WarningAt"])
-    local = due.astimezone(zoneinfo.ZoneInfo("Asia/Kolkata"))
     page.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": "Asia/Kolkata"})
     try:
         page.refresh()
         page.sees("Handle an incident")
         page.visit("clusters/service/zoned/leader")
-        page.sees(local.strftime("a warning by %F %T UTC+05:30"), ".problem")
+        wait_for("the time of the warning", shows_due_time, 90)
+        page.sees("History", "h2")
         times = re.findall(r"\d\d:\d\d:\d\d\S*(?: UTC\S*\d)?", page.texts("main")[0])
         assert times and all(time.endswith(" UTC+05:30") for time in times), times
     finally:

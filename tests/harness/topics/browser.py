@@ -150,7 +150,9 @@ class Browser(webdriver.Chrome):
         """Checks that the page needs no horizontal scrolling. With RECORD=1, also replaces
         the screenshot of this name, if docs/images has one. With SCREENSHOTS=DIRECTORY,
         saves every picture there."""
-        assert self.execute_script("return document.documentElement.scrollWidth <= innerWidth")
+        # A late response makes the page wider for a moment, with "unknown (was ...)" in its cells.
+        fits = "return document.documentElement.scrollWidth <= innerWidth"
+        wait_for("a page that fits the screen", lambda: self.execute_script(fits), 90)
         path = os.path.join(ROOT, "docs", "images", "ui-%s.png" % name)
         if os.environ.get("RECORD") and os.path.exists(path):
             self.save_screenshot(path)

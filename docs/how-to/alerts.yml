@@ -18,7 +18,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Prometheus cannot reach any server. If they are down, no cluster can fail over, and Patroni has demoted each primary without failsafe_mode."
+          summary: "Prometheus cannot reach any server. If they are down, no cluster can fail over, and each primary is read-only unless its cluster has failsafe_mode or is paused."
           page: docs/runbooks/no-leader.md
       - alert: ProconsulNoLeaderMetrics
         expr: absent(consul_patroni_clusters{job="proconsul"}) and on (job) consul_raft_term
@@ -31,7 +31,7 @@ groups:
         expr: increase(consul_raft_time_without_leader[1m]) > 5000
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} had no leader for more than 5 s of the last minute. If this lasts, Patroni demotes each primary without failsafe_mode."
+          summary: "{{ $labels.instance }} had no leader for more than 5 s of the last minute. If this lasts, each primary becomes read-only unless its cluster has failsafe_mode or is paused."
           page: docs/runbooks/no-leader.md
       # The range bridges a change of the Raft leader, during which no server reports the series.
       - alert: ProconsulPatroniFailover

@@ -67,15 +67,14 @@ static bool journal_takes_locks(struct consensus *consensus, struct slice comman
     return store_read_end(&txn) == STORE_OK && locks;
 }
 
-/* Returns true if the history of a key may need the command's origin, although the journal is off.
- */
+/* Returns true if a key's history may need the command's origin, although the journal is off. */
 static bool journal_serves_history(struct consensus *consensus, struct slice command)
 {
     const enum command_type type = command_type_of(command_unwrap(command));
 
     return !consensus->options.journal && (type == COMMAND_KV || type == COMMAND_TXN) &&
            command_importance(command) == COMMAND_NOTABLE &&
-           consensus_feature_level(consensus) >= FEATURE_LEVEL_1_4;
+           consensus->feature_level.cluster >= FEATURE_LEVEL_1_4;
 }
 
 /* --- origin: the circumstances that are attached to a command --- */

@@ -333,7 +333,7 @@ def test_a_refused_restore_reports_its_reason_for_any_file_size(server, tmp_path
     "words, expected",
     [
         (["consul", "k"], ["keygen", "keyring", "kv"]),
-        (["consul", "kv", ""], ["delete", "export", "get", "import", "put"]),
+        (["consul", "kv", ""], ["delete", "export", "get", "history", "import", "put"]),
         (["consul", "kv", "get", "-ke"], ["-keys"]),
         (["proconsul", "operator", "raft", "l"], ["list-peers"]),
     ],

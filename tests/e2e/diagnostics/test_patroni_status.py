@@ -162,6 +162,7 @@ def test_a_token_sees_only_what_it_may_read(one):
     assert cluster == {
         "LeaderKey": "service/secret/leader",
         "Holder": "pg1",
+        "HasPrimary": False,
         "FormerPrimaries": [],
         "Members": [],
         "LostMembers": [],

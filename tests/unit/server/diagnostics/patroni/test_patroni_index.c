@@ -413,7 +413,7 @@ static void only_a_changed_cluster_is_evaluated_again(void **state)
 
     assert_true(run(scan, NULL) > 10 * (size_t)CLUSTERS);
     assert_int_equal(patroni_cache_version(site.cache, &before), 0);
-    put(&site, &first, COMMAND_KV_SET, "history", "[]");
+    put(&site, &first, COMMAND_KV_SET, "notes", "[]");
     put(&site, &other, COMMAND_KV_SET, "config", "{}");
     assert_int_equal(patroni_cache_version(site.cache, &after), 0);
     assert_int_equal(after, before);

@@ -39,7 +39,7 @@ OPEN += r"|/v1/(acl/oidc|namespace|partition|operator/(area|audit|license|segmen
 FILTERED = (
     r"GET /v1/(catalog/(?!gateway).*|health/.*|session/.*|coordinate/nodes|event/list"
     r"|operator/(journal|patroni)|internal/ui/locks|agent/(members|services|checks)|query)"
-    r"|POST /v1/internal/acl/authorize"
+    r"|POST /v1/internal/(acl/authorize|ui/names)"
 )
 # These endpoints exist only on the server port, where test_tls.py and test_rpc.py test them.
 FOR_AGENTS = (

@@ -470,7 +470,8 @@ def test_a_restored_primary_stops_replication_if_records_would_change(sites):
         assert "gone back to an earlier state" in report(agent)["LastErrorMessage"]
         assert (writes(agent, token), writes(agent, later)) == (200, 403)
         wait_for("the warning", lambda agent=agent: is_reported(agent), 60)
-    finds(sites["dc3"].servers[0], "acl-replication-stopped", 90, exactly=False)
+    secondary = sites["dc3"].servers[0]
+    finds(secondary, "acl-replication-stopped", 90, exactly=False)
     assert " remove 2 " in sites.agents[0].cli("acl", "replication", "resume", "-dry-run").stdout
     for agent in sites.agents:
         assert agent.cli("acl", "replication", "resume").returncode == 0
@@ -492,6 +493,7 @@ def test_a_secondary_that_has_never_replicated_is_reported():
     with federation:
         server = federation["dc2"].servers[0]
         wait_for("the warning", lambda: "keeps failing" in server.cli("status").stdout, 120)
+        finds(server, "acl-replication-failing", 120, exactly=False)
         create_replication_tokens(federation["dc1"].servers[0])
 
         def has_ended():

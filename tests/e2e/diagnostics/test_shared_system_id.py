@@ -4,7 +4,7 @@ import json
 
 from harness import Site, wait_for
 from harness.acl import grant
-from harness.topics.doctor import acl, findings
+from harness.topics.doctor import acl, finds
 from harness.topics.patroni_records import LEADER, MemberRecords, clusters, wait_ties
 
 STATUS = "shared-system-id"
@@ -69,7 +69,7 @@ def test_only_two_live_primaries_are_reported_until_one_is_dismissed():
 
         copies.wait_text("billing and staging each have", lambda: server.cli("status").stdout)
         copies.wait_text("runbook " + STATUS, lambda: server.cli("status", "billing").stdout)
-        copies.wait_text("patroni-" + STATUS, lambda: " ".join(findings(server)))
+        finds(server, "patroni-shared-system-id", 120, exactly=False)
         rules = 'key_prefix "service/billing/" { policy = "read" }'
         rules += "".join(' %s_prefix "" { policy = "read" }' % one for one in ("node", "service"))
         token = grant(server, rules)

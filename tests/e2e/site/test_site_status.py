@@ -114,6 +114,7 @@ def test_a_rollout_passes_through_each_state(site):
     site.reload(site.server)
     details = site.expect(db1="waits for a reload", web1="outdated")
     assert details == "user-1-all.hcl (missing); user-1-all.hcl"
+    finds(site.server, "site-files-differ", 120, exactly=False)
     odd = [site.server.name]
     wait_for("the finding", lambda: findings(site.server).get(DIFFERS, {}).get("Nodes") == odd, 120)
     site.roll_out()

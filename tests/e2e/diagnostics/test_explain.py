@@ -241,7 +241,7 @@ def test_a_lost_raft_leader_and_a_lost_quorum_are_explained(site):
         server.kill()
     wait_for("the demotion", lambda: not primary.is_primary(), 120)
     assert "NO LEADER" in site.live()[0].cli("explain", leader_key(primary)).stderr
-    # The servers record a lost quorum only after 7 s, and Patroni can demote sooner.
+    # The servers record a lost quorum only if it lasts, and Patroni can demote sooner.
     site.live()[0].cli("status", "-until=leader", "-timeout=10s")
     for server in away:
         server.start()

@@ -18,7 +18,7 @@ import threading
 
 import pytest
 
-from harness import BINARY, Site, run_program, wait_for
+from harness import BINARY, Process, Site, run_program, wait_for
 from harness.topics import releases
 from harness.topics.doctor import findings, finds
 from harness.topics.wire import Caller
@@ -325,16 +325,14 @@ def test_only_a_postgresql_in_the_data_directory_counts_as_running(tmp_path):
         (tmp_path / name).mkdir()
     (tmp_path / "link").symlink_to("billing")
     program = shutil.copy("/bin/sleep", tmp_path / "postgres")
-    with subprocess.Popen([program, "600"], cwd=tmp_path / "billing") as backend:
-        try:
-            comm = pathlib.Path("/proc/%d/comm" % backend.pid)
-            wait_for("its start", lambda: comm.read_text() == "postgres\n")
-            for name in ("billing", "link"):
-                status, output = stopped(name)
-                assert status == 2 and "processes %d." % backend.pid in output
-            assert stopped("shop")[0] == 0
-        finally:
-            backend.kill()
+    command, log = [program, "600"], tmp_path / "log"
+    with Process("a backend", command, log, cwd=tmp_path / "billing") as backend:
+        comm = pathlib.Path("/proc/%d/comm" % backend.pid)
+        wait_for("its start", lambda: comm.read_text() == "postgres\n")
+        for name in ("billing", "link"):
+            status, output = stopped(name)
+            assert status == 2 and "processes %d." % backend.pid in output
+        assert stopped("shop")[0] == 0
     assert [stopped(name)[0] for name in ("billing", "missing", "postgres")] == [0, 1, 1]
 
 

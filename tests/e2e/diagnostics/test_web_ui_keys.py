@@ -545,7 +545,9 @@ def test_a_directory_with_keys_of_a_running_cluster_is_kept(server, page):
     for directory in "service/", "service/kept", "service/kept/members/":
         page.visit("keys/" + directory)
         page.click("Delete", "main button")
-        page.sees("holds keys of the running cluster kept", STATUS)
+        # The clusters of other tests are in service/ too, and the page names the first.
+        name = "kept" if "kept" in directory else ""
+        page.sees("holds keys of the running cluster " + name, STATUS)
     assert keys_of(server, "service/") == before
     replica.expire()
     page.visit("keys/service/kept/")

@@ -72,7 +72,7 @@ def build_root(release: str) -> pathlib.Path:
     root.parent.mkdir(parents=True, exist_ok=True)
     with root.with_suffix(".lock").open("w") as guard, online():
         fcntl.flock(guard, fcntl.LOCK_EX)
-        command = ["sh", ROOT + "/tests/platforms/fresh_root.sh", root, release]
+        command = ["sh", ROOT + "/tests/platforms/fresh_root.sh", str(root), release]
         run_program(command, check=True, timeout=1800)
     return root.resolve()
 

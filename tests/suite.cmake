@@ -75,7 +75,7 @@ string(CONCAT NOT_UNDER_TSAN "^test_(dns_(cache|classes|primary|resolver)|wal_da
 # These tests compute for so long under ASan that CI has no time to repeat them.
 string(CONCAT SLOW_UNDER_ASAN "^test_(dns_(cache|classes|mirror|primary|resolver)|patroni_index|"
                               "wal_damage|state_(authorize|interrupts|journal|limit|random)|"
-                              "server_(agent_store|doubt_rule|mirror|repair)|"
+                              "server_(agent_store|consensus_share|doubt_rule|mirror|repair)|"
                               "server_(http_(gzip|listing|stream)|mirror_feed|snapshot))$")
 foreach(path IN LISTS UNIT_TESTS)
   get_filename_component(name ${path} NAME_WE)

@@ -6,9 +6,6 @@
  * servers keep their logs in memory, because the clock does not wait for a disk. A stopped server
  * therefore loses its data. */
 
-#include <linux/sockios.h>
-#include <netinet/tcp.h>
-#include <sys/ioctl.h>
 #include <sys/syscall.h>
 #include <time.h>
 
@@ -33,30 +30,13 @@ int clock_gettime(clockid_t clock, struct timespec *out)
     return 0;
 }
 
-/* Sets the flag if a connection has bytes that the kernel has stopped delivering. */
-static inline void virtual_find_stall(uv_handle_t *handle, void *flag)
-{
-    enum { STALL_MS = 50 }; /* longer than the delay of an acknowledgment */
-    struct tcp_info info;
-    socklen_t size = sizeof(info);
-    int fd, unacknowledged;
-
-    if (handle->type == UV_TCP && uv_fileno(handle, &fd) == 0 &&
-        ioctl(fd, SIOCOUTQ, &unacknowledged) == 0 && unacknowledged > 0 &&
-        getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &size) == 0) {
-        *(bool *)flag |= info.tcpi_last_ack_recv >= STALL_MS || info.tcpi_backoff > 0;
-    }
-}
-
-/* The kernel may need this CPU to deliver the packets. TCP's timers run in real time, so the clock
- * keeps to that while a connection waits for one. A retransmission would otherwise take as long as
- * the timeout of a write. */
 static inline void virtual_on_tick(uv_idle_t *ticker)
 {
-    bool stalled = false;
-
-    uv_walk(ticker->loop, virtual_find_stall, &stalled);
-    (void)usleep(stalled ? VIRTUAL_TICK_MS * 1000 : 50);
+    (void)usleep(50); /* The kernel may need this CPU to deliver the packets. */
+    /* Workers and full sockets need real time, in which any timeout could pass on this clock. */
+    if (ticker->loop->active_reqs.count > 0) {
+        return;
+    }
     virtual_ms += VIRTUAL_TICK_MS;
     uv_update_time(ticker->loop);
 }

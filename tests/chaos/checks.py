@@ -88,6 +88,7 @@ def possible_findings(history):
         "disk-slow": recent & {"freeze", "snapshot", "slow"},
         "patroni-no-failsafe": True,
         "patroni-asynchronous": True,
+        "site-files-differ": True,  # The harness writes each host's own paths into its files.
         "patroni-slow-standby-detection": timers(history).wal_sender_timeout > 5,
         "clock-differs": "clock" in kinds,
         "backup-failed": "fill" in kinds,

@@ -50,7 +50,8 @@ getent passwd consul >/dev/null ||
 %post
 [ ! -d /run/systemd/system ] || systemctl daemon-reload || true
 if [ "$1" -eq 1 ]; then
-    echo "Edit /etc/proconsul.d/proconsul.hcl, then enable and start proconsul.service."
+    echo "The agent has no configuration yet. To set up a site, which generates it, read"
+    echo "/usr/share/doc/proconsul/docs/tutorial/patroni.md."
 else
     [ ! -d /run/systemd/system ] || systemctl try-restart 'proconsul-fence@*.service' || true
     echo "A running agent keeps its version. Read /usr/share/doc/proconsul/docs/reference/changes.md,"

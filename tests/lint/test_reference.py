@@ -2,6 +2,7 @@
 reference and the sources differ."""
 
 import json
+import os
 import re
 import subprocess
 
@@ -23,10 +24,20 @@ from harness.topics.manual import commands, help_of
 
 pytestmark = pytest.mark.default
 
+COMMANDS_PAGE = "docs/reference/commands.md"
+
 
 def output_of(*arguments):
     result = subprocess.run([BINARY, *arguments], capture_output=True, text=True, timeout=60)
     return result.stdout + result.stderr
+
+
+def test_every_command_is_listed():
+    rows = [("`%s`" % name, purpose) for name, purpose in commands().items()]
+    write, command = bool(os.environ.get("RECORD")), "RECORD=1 pytest tests/lint/test_reference.py"
+    header = ("Command", "Purpose")
+    problems = check_docs.check_table(COMMANDS_PAGE, "commands", header, rows, write, command)
+    assert list(problems) == []
 
 
 def test_every_command_has_an_example():

@@ -8,8 +8,9 @@
   that figures.toml lists.
 - The commands in the manual and in the program's messages take tokens from files.
 - Each relative link in a Markdown file leads to an existing file and heading.
-- docs/README.md lists every page once, except the runbooks, which the incident page lists, and
-  the internals, which have their own index. The pages that have moved are not listed.
+- Each page is listed once, in docs/README.md or in the README.md of its own directory. The incident
+  page lists the runbooks, and the pages that have moved are not listed.
+- Each diagram was drawn from the present version of its source.
 - Each source path in a Markdown file, and each docs/ path in any file, exists.
 - Each test that a page names exists.
 - Each guarantee has a test with a mutant, and all mutants still apply to the sources.
@@ -24,6 +25,7 @@ import ast
 import collections
 import difflib
 import functools
+import hashlib
 import os
 import pathlib
 import re
@@ -39,6 +41,12 @@ SOURCE_DIRECTORIES = ("raft", "kv", "session", "dns", "server")
 INDEX_PAGE = "docs/README.md"
 INTERNALS = "docs/internals/"
 INTERNALS_INDEX_PAGE = INTERNALS + "README.md"
+INDEX_PAGES = (
+    INDEX_PAGE,
+    "docs/how-to/README.md",
+    "docs/reference/README.md",
+    INTERNALS_INDEX_PAGE,
+)
 INCIDENT_PAGE = "docs/how-to/troubleshooting.md"
 RUNBOOKS = "docs/runbooks/"
 LIMITS_PAGE = "docs/reference/limits.md"
@@ -629,17 +637,26 @@ def entries_of(index):
 
 
 def check_index():
-    listed = {index: entries_of(index) for index in (INDEX_PAGE, INTERNALS_INDEX_PAGE)}
-    for page in project_files():
+    listed = [page for index in INDEX_PAGES for page in entries_of(index)]
+    for page in manual_pages():
         if page.startswith(RUNBOOKS):
             if page.removeprefix("docs") not in read(INCIDENT_PAGE):
                 yield "%s does not list %s" % (INCIDENT_PAGE, page)
-        elif page.startswith("docs/") and page.endswith(".md") and page not in listed:
+        elif listed.count(page) > 1:
+            yield "the indexes list %s more than once" % page
+        elif page not in (*listed, INDEX_PAGE, INTERNALS_INDEX_PAGE, *MOVED_PAGES):
             index = INTERNALS_INDEX_PAGE if page.startswith(INTERNALS) else INDEX_PAGE
-            if page not in listed[index] and page not in MOVED_PAGES:
-                yield "%s does not list %s" % (index, page)
-            elif listed[index].count(page) > 1:
-                yield "%s lists %s more than once" % (index, page)
+            yield "%s does not list %s" % (index, page)
+
+
+def check_diagrams() -> Iterator[str]:
+    """Compares checksums, because each version of Graphviz draws a slightly different picture."""
+    for source in project_files():
+        if source.startswith("docs/") and source.endswith(".dot"):
+            picture = source.removesuffix(".dot") + ".svg"
+            checksum = hashlib.sha256(read(source).encode()).hexdigest()
+            if not (ROOT / picture).exists() or checksum not in read(picture):
+                yield "%s is out of date (run sh docs/images/draw.sh)" % picture
 
 
 def check_docs_paths():
@@ -823,7 +840,7 @@ def main():
     checks += [check_alerts(write), check_figures(), check_tokens()]
     checks += [check_limits(), check_links(), check_docs_paths(), check_threat_model()]
     checks += [check_named_tests(), check_guarantees(), check_mutants(), check_later_release()]
-    checks += [check_index(), check_architecture(), check_old_versions()]
+    checks += [check_index(), check_diagrams(), check_architecture(), check_old_versions()]
     failed = 0
     for check in checks:
         problems = list(check)

@@ -133,6 +133,7 @@ def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
         (check_docs.check_index, INDEX_PAGE, r"- \[Try it.*\n", "", "list docs/tutorial/get"),
         (check_docs.check_index, INDEX_PAGE, r"- \[Try it.*\n", r"\g<0>\g<0>", "more than once"),
         (check_docs.check_index, check_docs.INCIDENT_PAGE, "/paused.md", "", "does not list"),
+        (check_docs.check_diagrams, "docs/images/site.dot", "db-11", "db-1", "site.svg is out of"),
         (check_docs.check_limits, LIMITS_PAGE, r"4096(?= \| `AGENT)", "4095", "code says 4096"),
         (check_docs.check_figures, LIMITS_PAGE, "has 192 MiB", "has 193 MiB", "shown as 193 MiB"),
         (check_docs.check_figures, LIMITS_PAGE, "has 192 MiB", "has 192 KiB", "shown as 192 KiB"),

@@ -86,7 +86,7 @@ def test_a_pause_hides_a_switchover_from_clients_with_transaction_pooling(site):
         dnsmasq -C site/hosts/app-21/dnsmasq.conf
         cd site/hosts/app-21
         """
-        + guide("applications", "pgbouncer")
+        + guide("deploy", "pgbouncer")
     )
     wait_for("PgBouncer", lambda: app.attempt(TUTORIAL["primary"]).returncode == 0, 60)
     app.run(login + "psql -h 127.0.0.1 -p 6432 -U shop -c 'CREATE TABLE writes (host inet)'")

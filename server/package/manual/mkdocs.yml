@@ -23,30 +23,26 @@ plugins:
 # The pages in internals/ are built too, because other pages link to them.
 nav:
   - Overview: README.md
-  - Concepts: concepts.md
-  - Try it: tutorial/getting-started.md
+  - Start:
+      - concepts.md
+      - tutorial/getting-started.md
+      - faq.md
   - Set up a site:
       - how-to/install.md
       - tutorial/patroni.md
-      - how-to/deploy.md
       - how-to/patroni-settings.md
       - how-to/applications.md
-      - reference/fence.md
       - how-to/monitoring.md
       - how-to/backup.md
   - Run a site:
-      - reference/status.md
       - how-to/ansible.md
       - how-to/servers.md
+      - how-to/maintenance.md
       - how-to/upgrade.md
-      - how-to/upgrade-cluster.md
-      - how-to/certificates.md
-      - reference/guarantees.md
-      - reference/primary-name.md
+  - When something fails:
+      - how-to/troubleshooting.md
       - how-to/explain-failover.md
-      - how-to/undo-setting.md
       - how-to/recovery.md
-  - Handle an incident: how-to/troubleshooting.md
   - Runbooks:
       - runbooks/former-primary.md
       - runbooks/failover.md
@@ -76,40 +72,54 @@ nav:
       - runbooks/no-server.md
       - runbooks/host-unreachable.md
       - runbooks/agent-token.md
-  - Only if you need it:
+  - Further guides:
+      - how-to/README.md
+      - how-to/web-ui.md
+      - how-to/drivers.md
+      - how-to/other-clients.md
+      - how-to/point-in-time.md
+      - how-to/undo-setting.md
+      - how-to/trace-name.md
+      - how-to/certificates.md
+      - how-to/security.md
+      - how-to/upgrade-cluster.md
       - how-to/migration.md
       - how-to/migrate-datacenters.md
       - how-to/from-etcd.md
+      - how-to/deploy.md
+      - how-to/ansible-role.md
       - how-to/by-hand.md
+      - how-to/other-systems.md
       - how-to/systemd.md
       - how-to/container.md
       - how-to/cloud.md
       - how-to/dns-forwarding.md
-      - how-to/trace-name.md
-      - how-to/security.md
-      - how-to/maintenance.md
-      - how-to/point-in-time.md
       - how-to/standby-datacenter.md
       - how-to/acl-replication.md
   - Reference:
+      - reference/README.md
       - reference/changes.md
       - reference/stability.md
-      - reference/configuration.md
-      - reference/commands.md
+      - reference/guarantees.md
+      - reference/fence.md
+      - reference/primary-name.md
       - reference/readers.md
+      - reference/cluster.md
+      - reference/limits.md
+      - reference/threat-model.md
+      - reference/commands.md
+      - reference/status.md
       - reference/patroni-status.md
       - reference/doctor.md
+      - reference/messages.md
+      - reference/metrics.md
       - reference/site.md
       - reference/site-status.md
       - reference/grants.md
-      - reference/cluster.md
-      - reference/agent.md
+      - reference/configuration.md
       - reference/dns.md
-      - reference/metrics.md
-      - reference/diagnostic-api.md
-      - reference/limits.md
-      - reference/threat-model.md
-      - reference/messages.md
+      - reference/agent.md
       - reference/prepared-queries.md
+      - reference/diagnostic-api.md
       - reference/compatibility.md
       - reference/differences.md

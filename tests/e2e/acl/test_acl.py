@@ -572,7 +572,7 @@ def test_a_policy_is_stored_without_its_byte_order_mark(cluster):
 
 def test_the_web_uis_policy_can_read_but_not_write(cluster):
     server = cluster.servers[0]
-    token = grant(server, blocks("how-to/explain-failover.md")["read-only.hcl"])
+    token = grant(server, blocks("how-to/web-ui.md")["read-only.hcl"])
     server.store("shown", "1")
     for path in ("kv/shown", "operator/status", "operator/journal", "operator/doctor?quick"):
         code, headers, _ = server.request("GET", "/v1/" + path, token=token)

@@ -327,7 +327,7 @@ def test_the_guides_tie_hides_a_former_primary_from_a_watch():
         os.chmod(script, 0o755)
         scripts[member] = script
         names = {"/usr/local/bin/check-leader": script, "SCOPE": "patroni", "MEMBER": member.name}
-        path = member.host.write("service.hcl", guide("applications", "postgresql.hcl", **names))
+        path = member.host.write("service.hcl", guide("other-clients", "postgresql.hcl", **names))
         member.agent.arguments += ["-config-file", path]
 
     scripts = {}
@@ -336,7 +336,7 @@ def test_the_guides_tie_hides_a_former_primary_from_a_watch():
         agent, inputs = cluster.site.add_agent(), pathlib.Path(cluster.site.dir, "inputs")
         handler = agent.host.write("handler", "#!/bin/sh\ncat >>%s\n" % inputs)
         os.chmod(handler, 0o755)
-        text = guide("applications", "watch.hcl", **{"/usr/local/bin/repoint-pgbouncer": handler})
+        text = guide("other-clients", "watch.hcl", **{"/usr/local/bin/repoint-pgbouncer": handler})
         agent.arguments += ["-config-file", agent.host.write("watch.hcl", text)]
         agent.start()
 

@@ -1,4 +1,4 @@
-"""Tests the advice on replication slots in docs/how-to/applications.md, with real Patroni."""
+"""Tests the advice on replication slots in docs/how-to/other-clients.md, with real Patroni."""
 import contextlib
 import json
 import os
@@ -18,7 +18,7 @@ from harness.topics.recent_postgresql import recent_postgresql
 
 pytestmark = pytest.mark.deep
 
-GUIDE = blocks("how-to/applications.md")
+GUIDE = blocks("how-to/other-clients.md")
 
 
 def patronictl(member, block):

@@ -1,4 +1,4 @@
-"""Runs each driver of docs/how-to/applications.md with the page's settings, both directly and
+"""Runs each driver of docs/how-to/drivers.md with the page's settings, both directly and
 through the generated pgbouncer.ini. All drivers share one synchronous cluster of real Patroni.
 After each fault, a confirmed call has each of its rows exactly once, and any other all or none.
 
@@ -42,7 +42,7 @@ from harness.topics.site_files import start_generated_pgbouncer
 pytestmark = pytest.mark.deep
 
 SOURCES = pathlib.Path(__file__).with_name("drivers")
-PAGE = pathlib.Path(ROOT, "docs/how-to/applications.md").read_text(encoding="utf-8")
+PAGE = pathlib.Path(ROOT, "docs/how-to/drivers.md").read_text(encoding="utf-8")
 BLOCKS = blocks("how-to/applications.md")
 JARS = ("postgresql", "HikariCP", "slf4j-api", "slf4j-nop")
 CLASS_PATH = ":".join([".", *("/usr/share/java/%s.jar" % jar for jar in JARS)])
@@ -65,8 +65,8 @@ DRIVERS = {
 EXAMPLE = "The example"
 PROGRAMS = DRIVERS | {EXAMPLE: ("with_example.py", [sys.executable, "with_example.py"])}
 DIRECT, POOLED = "directly", "via PgBouncer"
-HEADINGS = {DIRECT: "### Settings for direct connections", POOLED: "### Settings behind PgBouncer"}
-TRANSACTION_POOLING = "### Transaction pooling"
+HEADINGS = {DIRECT: "## Settings for direct connections", POOLED: "## Settings behind PgBouncer"}
+TRANSACTION_POOLING = "## Settings for transaction pooling"
 # The first pool has more writers than connections. The last has only transactions, because a single
 # statement can make a driver close a connection that a transaction has left in a bad state.
 POOLS, POOL_SIZE, WRITERS, STATEMENT_WRITERS = 3, 2, 7, 2
@@ -168,7 +168,7 @@ class Application:
             "PGDATABASE": "postgres",
             "PGUSER": self.role,
             "PGPASSWORD": PASSWORD,
-            "LIBPQ": re.search(r'password=PASSWORD\s+(.*?)"""', PAGE, re.S)[1],
+            "LIBPQ": re.search(r'password=PASSWORD\s+(.*?)"""', BLOCKS["application.py"], re.S)[1],
             "POOLS": POOLS,
             "POOL_SIZE": POOL_SIZE,
             "WRITERS": WRITERS,

@@ -36,7 +36,7 @@ QUESTIONS = {
     "lost management token": "how-to/security.html#a-lost-management-token",
     "grafana dashboard": "how-to/monitoring",
     "NXDOMAIN": "runbooks/name-missing",
-    "jdbc connection string": "how-to/applications",
+    "jdbc connection string": "how-to/(applications|drivers)",
     "migrating from consul": "how-to/migration",
     "run in docker": "how-to/container",
     "enable tls": "how-to/by-hand.html#enable-tls",

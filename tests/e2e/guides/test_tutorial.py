@@ -134,7 +134,7 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
     def create_roles():
         address = wait_output(app, "dig +short master.patroni.service.consul", r"^[\d.]+$")[0]
         (primary,) = [host for host in databases if host.address == address]
-        command = guide("applications", "roles", PORT="5432").split("'")[1]
+        command = guide("deploy", "roles", PORT="5432").split("'")[1]
         primary.shell(command, input=app.path("/root/site/roles/patroni/create.sql").read_text())
 
     def wait_primary(old=None):
@@ -162,7 +162,7 @@ def test_the_application_survives_a_switchover_and_a_pulled_plug(site):
     run(app, "cd files\n" + guide("deploy", "application"))
     write(app, "/etc/resolv.conf", RESOLV_CONF)
     create_roles()
-    run(app, "cd files\n" + guide("applications", "pgbouncer"))
+    run(app, "cd files\n" + guide("deploy", "pgbouncer"))
 
     # The second writer has no timeouts of its own, so only PgBouncer can free it from a dead host.
     writer = blocks("how-to/applications.md")["application.py"]

@@ -283,7 +283,7 @@ def boot(member):
     host.boot()
     host.path(units + "consul.service").write_text(AGENT_UNIT % member.agent.write_config())
     host.path(units + "patroni.service").write_text(PATRONI_UNIT % member.write_config())
-    host.shell(blocks("how-to/install.md")["autobase-drop-in"])
+    host.shell(blocks("how-to/other-systems.md")["autobase-drop-in"])
     host.shell("systemctl start consul patroni")
 
 

@@ -1,5 +1,5 @@
 """Tests that a server with leave_on_terminate leaves exactly if it is surplus, and the readiness
-check for replacements (docs/how-to/servers.md)."""
+check for replacements (docs/how-to/cloud.md)."""
 import os
 import pathlib
 import random
@@ -189,7 +189,7 @@ def test_no_primary_moves(size):
 
 
 def test_the_readiness_check_passes_only_for_a_voter():
-    check = blocks("how-to/servers.md")["ready"].strip()
+    check = blocks("how-to/cloud.md")["ready"].strip()
     compose = pathlib.Path(ROOT, "server/package/compose-site/compose.yaml").read_text()
     assert "pro" + yaml.safe_load(compose)["x-server"]["healthcheck"]["test"] == check
 

@@ -1,5 +1,5 @@
 """Tests how long a server with leave_on_terminate waits for its removal, and that it serves its
-local clients meanwhile (docs/how-to/servers.md)."""
+local clients meanwhile (docs/how-to/cloud.md)."""
 import contextlib
 import http.client
 import signal

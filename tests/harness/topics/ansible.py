@@ -162,7 +162,9 @@ class ManagedSite(GuideSite):
 
     def playbook(self) -> str:
         """Returns the guide's command, to which options can be appended."""
-        command = guide("ansible", "deploy", **{"/usr/share/proconsul/ansible": str(self.role)})
+        command = guide(
+            "ansible-role", "deploy", **{"/usr/share/proconsul/ansible": str(self.role)}
+        )
         return command.strip()
 
     def play(self, options: str = "", fails: bool = False) -> str:
@@ -212,7 +214,7 @@ class ManagedSite(GuideSite):
         """Writes a site directory for the running hosts, with the guide's variables."""
         self.app.run("dpkg -i proconsul_*.deb")
         self.create(CREATE + " -dbname shop=postgres")
-        self.write("group_vars/proconsul.yml", guide("ansible", "proconsul.yml"))
+        self.write("group_vars/proconsul.yml", guide("ansible-role", "proconsul.yml"))
         self.write("local/servers.hcl", SERVERS)
         for host in self.of("db"):
             self.write("local/hosts/%s.hcl" % host.name, guide("applications", "db-replica.hcl"))

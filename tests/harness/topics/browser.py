@@ -164,14 +164,7 @@ class Browser(webdriver.Chrome):
         return [line["message"] for line in self.get_log("browser") if line["source"] != "network"]
 
 
-FIRST_ENTRIES = [
-    "Overview",
-    "Concepts",
-    "Try it",
-    "Set up a site",
-    "Run a site",
-    "Handle an incident",
-]
+FIRST_ENTRIES = ["Overview", "Start", "Set up a site", "Run a site", "When something fails"]
 
 
 @contextlib.contextmanager
@@ -198,8 +191,8 @@ def check_in_browser(directory: os.PathLike[str]) -> None:
         browser.sees("An agent cannot reach the servers", "h1")
 
         entries = browser.texts(".md-nav--primary > ul > li > .md-nav__link")
-        assert [text.strip() for text in entries[:6]] == FIRST_ENTRIES
-        links = ".md-nav--primary > ul > li:nth-child(-n + 6) a"
+        assert [text.strip() for text in entries[:5]] == FIRST_ENTRIES
+        links = ".md-nav--primary > ul > li:nth-child(-n + 5) a"
         pages = [
             link.get_attribute("href") for link in browser.find_elements("css selector", links)
         ]

@@ -479,7 +479,7 @@ class GuideSite:
 
     def create_roles(self, primary: GuideHost, scope: str = "patroni") -> None:
         script = (self.app.directory / "site/roles" / scope / "create.sql").read_text()
-        command = guide("applications", "roles", PORT="5432").split("'")[1]
+        command = guide("deploy", "roles", PORT="5432").split("'")[1]
         primary.run(command, stdin=script)
 
     def define_replica_service(self, host: GuideHost) -> None:

@@ -99,7 +99,10 @@ def test_the_sequence_has_every_label_and_the_readme_has_its_blocks():
     options = re.findall(r"(?m)^#   sh tests/(run\.sh --\w+)", read("tests/run.sh"))
     assert {*options} - {*SEQUENCE} == {"run.sh --consul"}  # --release includes those tests.
     names = re.findall(r"```sh\b ?(.*)", read("README.md"))
-    assert sorted(names) == ["build", "lock", "names", "start"], "readme.sh must run each block"
+    # The tutorial's tests run the block "site", and readme.sh must run the others.
+    assert sorted(names) == ["build", "lock", "names", "site", "start"]
+    steps = map(blocks("tutorial/patroni.md").get, ("install", "create", "apply"))
+    assert blocks("../README.md")["site"] == "".join(steps)
     assert len(blocks("../README.md")["start"].splitlines()) == 2
 
 

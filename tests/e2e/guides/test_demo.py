@@ -26,6 +26,14 @@ OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 MOVE = r"The writer moved to db-(\d) after a pause of ([\d.]+) s\. Rows lost: (\d+) of (\d+)\."
 
 
+# The wordings that depend on the machine's timing, with the one that the manual shows.
+WORDINGS = {
+    r"(up to|at least|0 to) 0 without|an unknown time without": "about 0 without",
+    r"([<>]|0 to )0 down|length unknown": "~0 down",
+    r"passed its health check|reported that it was the leader": "was published as the primary",
+}
+
+
 class Demo:
     def __init__(self, directory, network):
         self.directory = pathlib.Path(directory)
@@ -116,6 +124,42 @@ def without_numbers(text):
     return " ".join(re.sub(r"[\d.]+ ([kM]?B|s|min)\b|\d+", "0", text).split())
 
 
+def statements_of(output):
+    """Splits a command's output into its lines, with their continuations and without numbers."""
+    text = "\n".join(map(without_numbers, re.split(r"\n(?! {10})", output)))
+    for pattern, usual in WORDINGS.items():
+        text = re.sub(pattern, usual, text)
+    return set(text.splitlines()) - {""}
+
+
+def check_examples(demo):
+    """Each line of the manual's examples must appear in the output of `status` and `explain`."""
+
+    def output_of(arguments):
+        address = "CONSUL_HTTP_ADDR=%s1:8500" % demo.network
+        return demo.shell('%s "$PROCONSUL_BINARY" %s' % (address, arguments)).stdout
+
+    example = blocks("how-to/explain-failover.md")["explain"]
+    assert example.startswith(README["explain"])
+    # After a stall of the machine, the evidence can lead to other incidents than the usual ones.
+    causes = re.findall(r'"Cause": "([\w-]+)"', output_of("explain -format=json patroni"))
+    fence, failover, name, switchover, end = example.split("\n\n")
+    usual = {"holder-stopped": failover, "not-in-dns": name, "switchover": switchover}
+    shown = [fence, end, *(text for cause, text in usual.items() if cause in causes)]
+    assert len(shown) > 2, causes
+    shown.append(blocks("how-to/monitoring.md")["status"])
+
+    def all_printed():
+        # A busy disk gives a warning.
+        status = re.sub(r"WARNING(\. Every cluster has a primary).*", r"OK\1.", output_of("status"))
+        printed = statements_of(status + output_of("explain patroni"))
+        if missing := statements_of("\n".join(shown)) - printed:
+            raise ValueError("%s is not in %s" % (missing, printed))
+        return True
+
+    wait_for("the manual's examples", all_printed, 60, interval=1)
+
+
 def check_readme(demo, primary):
     """Runs the README's commands, and compares its settings with those that the tests use."""
 
@@ -185,10 +229,9 @@ def test_the_demo_fails_over_and_leaves_nothing_running(demo, user):
     replicas = re.findall(r"15432 db-(\d)\.node", output)
     assert sorted(replicas[:2] + ["1"]) == sorted(replicas[2:] + [failover[0]]) == ["1", "2", "3"]
 
-    printed = re.sub(r"CONSUL_HTTP_ADDR=\S+ '.*'", "build/demo/proconsul", output)
-    for excerpt in README["demo"].split("[...]"):
-        assert without_numbers(excerpt) in without_numbers(printed)
+    assert without_numbers(README["demo"]) in without_numbers(output)
 
+    check_examples(demo)
     check_readme(demo, named[-1])
 
     applied = demo.shell(

@@ -1,12 +1,16 @@
-/* Reads the clock, and notices when the process was paused or the machine was suspended. */
+/* Reads the clock, and notices when the process was paused, the machine was suspended, or the wall
+ * clock that dates the journal has jumped. */
 
 #include "server/consensus/consensus_clock.h"
 
+#include <stdio.h>
+#include <stdlib.h>
 #include <time.h>
 
 #include "kv/util/units.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
+#include "server/base/wall.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/membership/consensus_pauses.h"
@@ -93,4 +97,68 @@ void consensus_sync_note_gap(struct consensus_sync_window *window, uint64_t gap_
     if (gap_us > CONSENSUS_SYNC_GAP_MS_MAX * 1000) {
         window->excused_us += gap_us - CONSENSUS_SYNC_GAP_MS_MAX * 1000;
     }
+}
+
+/* --- the wall clock that dates the journal --- */
+
+/* The cached time would not do, because a pause since its reading would look like a jump. */
+static int64_t clock_ahead_of_uptime_ms(uint64_t wall_ms)
+{
+    return (int64_t)wall_ms - consensus_clock_ns(CLOCK_BOOTTIME) / NS_PER_MS;
+}
+
+void consensus_clock_announce(struct consensus *consensus, raft_id to)
+{
+    if (consensus->role == RAFT_LEADER) {
+        buffer_clear(&consensus->scratch);
+        buffer_put_u64(&consensus->scratch, wall_now_ms());
+        consensus_send_scratch(consensus, to, MESSAGE_CLOCK);
+    }
+}
+
+void consensus_on_clock(struct consensus *consensus, raft_id from, struct slice payload)
+{
+    enum { AGREEMENT_MS = 500 };
+    struct consensus_journal *journal = &consensus->journal;
+    struct reader it = reader_from(payload);
+    const uint64_t wall_ms = reader_u64(&it);
+
+    if (it.failed || wall_ms > INT64_MAX / 2 || from != consensus->leader) {
+        return;
+    }
+    const int64_t heard_ms = clock_ahead_of_uptime_ms(wall_ms);
+
+    /* A message that has been delayed shows too early a time, and disagrees with the last one. */
+    if (llabs(heard_ms - journal->clock_heard_ms) < AGREEMENT_MS) {
+        journal->clock_ms = heard_ms;
+    }
+    journal->clock_heard_ms = heard_ms;
+}
+
+void consensus_clock_sweep(struct consensus *consensus)
+{
+    enum { JUMP_MS = 2000 };
+    char text[64];
+
+    if (consensus->role != RAFT_LEADER) {
+        return;
+    }
+    const uint64_t wall_ms = wall_now_ms();
+    const int64_t own_ms = clock_ahead_of_uptime_ms(wall_ms);
+    const int64_t jump_ms =
+        consensus->journal.clock_ms == 0 ? 0 : own_ms - consensus->journal.clock_ms;
+
+    consensus->journal.clock_ms = own_ms;
+    if (llabs(jump_ms) < JUMP_MS || consensus->feature_level.cluster < FEATURE_LEVEL_1_4) {
+        return;
+    }
+    (void)snprintf(text, sizeof(text), "%s by %s", jump_ms > 0 ? "ahead" : "back",
+                   duration_round((uint64_t)llabs(jump_ms)).text);
+    consensus_note(
+        consensus,
+        &(struct journal_entry){.kind = JOURNAL_CLOCK_JUMPED,
+                                .time_ms = wall_ms,
+                                .since_ms = wall_ms - (uint64_t)jump_ms,
+                                .text[JOURNAL_NODE] = slice_from_text(consensus->options.self.name),
+                                .text[JOURNAL_DETAIL] = slice_from_text(text)});
 }

@@ -119,6 +119,7 @@ static void consensus_sweep(struct consensus *consensus, uint64_t now_ms)
     consensus_cluster_sweep(consensus);
     consensus_feature_level_sweep(consensus);
     consensus_acl_sweep(consensus, now_ms);
+    consensus_clock_sweep(consensus);
     consensus_journal_sweep(consensus, now_ms);
     consensus_deadlines_sweep(consensus, now_ms);
     consensus_agents_sweep(consensus, uv_now(consensus->options.loop));

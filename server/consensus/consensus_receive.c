@@ -107,6 +107,7 @@ static const struct {
     [MESSAGE_DEADLINES] = {consensus_on_deadlines, PEERS_ROUTINE},
     [MESSAGE_SILENT_AGENTS] = {consensus_on_silent_agents, PEERS_ROUTINE},
     [MESSAGE_WATCHED] = {consensus_on_watched, PEERS_ROUTINE},
+    [MESSAGE_CLOCK] = {consensus_on_clock, PEERS_ROUTINE},
 };
 
 static enum peers_repetition consensus_repetition(uint8_t type)

@@ -12,6 +12,7 @@
 #include <assert.h>
 
 #include "server/base/duration.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/membership/consensus_feature_level.h"
 #include "server/consensus/membership/consensus_peer_lookup.h"
@@ -95,6 +96,7 @@ static void peer_status_send(struct consensus *consensus, raft_id to,
     consensus_primary_announce(consensus);
     consensus_acl_announce(consensus, to);
     consensus_feature_level_announce(consensus, to);
+    consensus_clock_announce(consensus, to);
 }
 
 void consensus_peer_status_announce_to(struct consensus *consensus, raft_id id)

@@ -130,13 +130,13 @@ static bool node_runs(struct store_txn *txn, struct slice node, struct slice nam
 
 /* Returns true if the journal entry belongs in this explanation. These entries do:
  * - entries about the requested key, node or service;
- * - snapshot restores and leader elections;
+ * - snapshot restores, leader elections, and jumps of the leader's clock;
  * - for a service, membership changes of the nodes that run it;
  * - for a key or node, notices that the journal omitted a client's requests (JOURNAL_SENDER_MUTED).
  *
- * Until a first entry has been selected, membership changes are skipped, and so are elections that
- * do not record when the cluster lost its leader. A cluster's history has only the first of
- * consecutive notices, so that other clients cannot displace its incidents. */
+ * Until a first entry has been selected, membership changes and jumps are skipped, and so are
+ * elections that do not record when the cluster lost its leader. A cluster's history has only the
+ * first of consecutive notices, so that other clients cannot displace its incidents. */
 static bool explain_wants(const struct explain *explain, const struct journal_entry *entry)
 {
     const struct explain_question *question = &explain->question;
@@ -151,6 +151,7 @@ static bool explain_wants(const struct explain *explain, const struct journal_en
                           question->key_access);
     }
     if (entry->kind == JOURNAL_STATE_RESTORED ||
+        (entry->kind == JOURNAL_CLOCK_JUMPED && explain->count > 0) ||
         (entry->kind == JOURNAL_LEADER_ELECTED &&
          (explain->count > 0 || entry->since_ms != 0 || question->target == EXPLAIN_SERVERS))) {
         return true;
@@ -226,7 +227,8 @@ static bool explain_is_late(struct explain *explain, const struct journal_entry 
     if (entry->id <= explain->question.last_id) {
         explain->last_ms = entry->time_ms;
     }
-    return explain->question.last_id != 0 && entry->time_ms > explain->last_ms + EXPLAIN_AFTER_MS;
+    return explain->question.last_id != 0 && entry->kind != JOURNAL_CLOCK_JUMPED &&
+           entry->time_ms > explain->last_ms + EXPLAIN_AFTER_MS;
 }
 
 static struct clue clue_of(const struct journal_entry *entry, struct slice key)

@@ -149,8 +149,8 @@ static struct length length_of(const struct explain_case *found, uint64_t now_ms
     if (outage->stopped_ms != 0) {
         length.min_ms = duration_since_ms(outage->stopped_ms, unready_ms);
     }
-    /* Times in an impossible order show that a clock was wrong. */
-    if (!length.at_least && explain_is_after(unready_ms, over_ms)) {
+    /* Times in an impossible order show a jump of the clock that no leader has noticed. */
+    if (outage->clock_jumped || (!length.at_least && explain_is_after(unready_ms, over_ms))) {
         length = (struct length){.at_least = true};
     }
     if (length.start_ms == 0) {

@@ -80,6 +80,7 @@ struct explain_outage {
     bool superseded;       /* The holder reported another stop before any sign that it served. */
     bool without_servers;  /* All servers were down after alive_ms. */
     bool fenced;           /* Its fence has stopped the old primary. */
+    bool clock_jumped;     /* These times are by different clocks, and give no length. */
     bool rebooted;         /* The host went down, and returned before its lock expired. */
 };
 

@@ -440,6 +440,35 @@ static void find_later(const struct subject *old, struct explain_outage *outage)
     }
 }
 
+/* --- jumps of the clock --- */
+
+/* Returns true if the outage's signs may lie on both sides of a JOURNAL_CLOCK_JUMPED. Its time_ms
+ * can be compared with the entries that follow it, and its since_ms with those that precede it. */
+static bool jump_divides(const struct explain_case *found, const struct explain_outage *outage,
+                         const struct clue *jump)
+{
+    if (jump->id < found->entry.id) {
+        return jump->time_ms + REACH_MS > noticed_ms(&found->entry) ||
+               (outage->alive_ms != 0 && jump->time_ms >= outage->alive_ms);
+    }
+    if (outage->lasts || jump->id < found->acquired.id) {
+        return true;
+    }
+    /* The leader writes the entry a moment after the jump, so a sign can slip in before it. */
+    return jump->since_ms <= outage->unready_ms + EXPLAIN_AFTER_MS &&
+           (outage->writable.ms == 0 ||
+            !explain_is_after(min_u64(jump->since_ms, jump->time_ms), outage->writable.ms));
+}
+
+static void find_jump(const struct explain_case *found, struct explain_outage *outage)
+{
+    for (const struct clue *clue = found->clues;
+         clue < found->clues + found->clue_count && clue->id < found->next_end_id; clue++) {
+        outage->clock_jumped |= clue->kind == JOURNAL_CLOCK_JUMPED &&
+                                clue->id > found->promoted_id && jump_divides(found, outage, clue);
+    }
+}
+
 struct explain_outage explain_outage(const struct explain_case *found)
 {
     const struct journal_entry *end = &found->entry, *next = &found->acquired;
@@ -481,6 +510,7 @@ struct explain_outage explain_outage(const struct explain_case *found)
     outage.rebooted &= retaken && outage.stopped_ms != 0;
     keep_earliest(&outage.stopped_ms,
                   outage.rebooted && outage.stopped_ms >= end->time_ms ? outage.silent_ms : 0);
+    find_jump(found, &outage);
     buffer_deinit(&service);
     return outage;
 }

@@ -80,6 +80,9 @@ static const char *const summaries[JOURNAL_KINDS] = {
     [JOURNAL_SWITCHOVER_REQUESTED] = "A switchover from {Member} was requested",
     [JOURNAL_DATABASE_REPLACED] = "The database has been REPLACED",
     [JOURNAL_CLUSTER_PROMOTED] = "The standby cluster was promoted",
+    [JOURNAL_CLOCK_JUMPED] =
+        ("The journal's times jumped {Detail}, because the clock of {Node} was "
+         "set, or differs from that of the previous Raft leader"),
 };
 
 static const char fence_advice[] =

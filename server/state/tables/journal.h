@@ -103,6 +103,9 @@ enum journal_kind {
      * new system identifier, or has ceased to be a standby cluster (key_history.h). */
     JOURNAL_DATABASE_REPLACED,
     JOURNAL_CLUSTER_PROMOTED,
+    /* The leader's clock, which dates the entries, has been set, or differs from the last leader's.
+     * This needs FEATURE_LEVEL_1_4. since_ms is the same moment by the former clock. */
+    JOURNAL_CLOCK_JUMPED,
     JOURNAL_KINDS
 };
 
@@ -195,7 +198,8 @@ bool journal_decode(struct slice bytes, struct journal_entry *out);
 /* Returns true if entries of this kind concern the whole cluster rather than a node or session. */
 static inline bool journal_is_of_cluster(enum journal_kind kind)
 {
-    return kind >= JOURNAL_LEADER_ELECTED && kind <= JOURNAL_SENDER_MUTED;
+    return (kind >= JOURNAL_LEADER_ELECTED && kind <= JOURNAL_SENDER_MUTED) ||
+           kind == JOURNAL_CLOCK_JUMPED;
 }
 
 /* Returns true if entries of this kind concern a former primary rather than a service instance. */

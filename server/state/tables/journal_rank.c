@@ -65,6 +65,7 @@ enum journal_rank journal_rank_of(struct store_txn *txn, const struct journal_en
     case JOURNAL_FENCE_STOPPED:
     case JOURNAL_DATABASE_REPLACED:
     case JOURNAL_CLUSTER_PROMOTED:
+    case JOURNAL_CLOCK_JUMPED:
         return JOURNAL_RANK_INCIDENT;
     case JOURNAL_CHECK_CHANGED:
     case JOURNAL_SERVICE_REGISTERED:

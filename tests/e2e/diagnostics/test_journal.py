@@ -1,6 +1,7 @@
 """Tests the journal API and the web UI. test_explain.py tests both with Patroni."""
 import base64
 import concurrent.futures
+import datetime
 import gzip
 import json
 import os
@@ -12,6 +13,7 @@ from harness import PATIENT, ROOT, Site, wait_for
 from harness.acl import MASTER, grant, settings
 from harness.topics.browser import Browser
 from harness.topics.catalog import hold
+from harness.topics.shims import preload_clock, set_host_clock
 
 
 @pytest.fixture(name="one")
@@ -253,6 +255,28 @@ def test_elections_and_changes_of_the_servers_are_recorded():
         leader = cluster.wait_leader()
         leader.call("DELETE", "/v1/operator/raft/peer?id=" + old.node_id())
         wait_for("the removal", lambda: recorded(leader, "kind=servers-changed"))
+
+
+def test_jumps_of_the_leaders_clock_are_recorded():
+    with Site(3, PATIENT, prepare=preload_clock) as cluster:
+
+        def jumps():
+            for entry in journal(cluster.wait_leader(), "kind=clock-jumped"):
+                time, since = map(datetime.datetime.fromisoformat, (entry["Time"], entry["Since"]))
+                yield entry["Node"], round((time - since).total_seconds(), -2)
+
+        old = cluster.wait_leader()
+        assert not list(jumps())
+        set_host_clock(old.host, -600)
+        wait_for("the step", lambda: (old.name, -600) in jumps())
+
+        # A follower learns the leader's clock from two reports, so an early handover shows nothing.
+        def is_noticed_after_handover():
+            if any(jump == 600 and name != old.name for name, jump in jumps()):
+                return True
+            cluster.wait_leader().request("PUT", "/v1/operator/raft/transfer-leader")
+
+        wait_for("the difference", is_noticed_after_handover, 120, interval=8)
 
 
 @pytest.mark.parametrize("form", [[], ["-format=consul"]])

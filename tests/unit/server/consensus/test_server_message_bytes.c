@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "kv/util/macros.h"
+#include "server/consensus/consensus_clock.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/membership/consensus_announce.h"
 #include "server/consensus/message.h"
@@ -60,6 +61,7 @@ static const struct {
      "000"},
     {MESSAGE_SILENT_AGENTS, 44, "ad4286d1ba1b2f3c"},
     {MESSAGE_WATCHED, 45, ""},
+    {MESSAGE_CLOCK, 46, "??????????0[1-9]0000"},
 };
 
 static const struct uuid some_id = {{0xa1, 0xa2, [15] = 0xaf}};
@@ -247,6 +249,8 @@ static void send_as_server(void)
     send_announcements(&consensus);
     send_agents(&consensus);
     send_early_poll(&consensus);
+    consensus.role = RAFT_LEADER;
+    consensus_clock_announce(&consensus, 2);
     buffer_deinit(&consensus.scratch);
     store_close(consensus.store);
     assert_int_equal(uv_loop_close(&loop), 0);

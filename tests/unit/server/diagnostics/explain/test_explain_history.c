@@ -122,21 +122,80 @@ static void open_failover(struct fixture *fixture, int64_t start_ms,
     fixture_commit(fixture);
 }
 
-/* Returns the owned LastChange of that failover, which must also be the cluster's last outage. */
-static json_t *last_change(int64_t start_ms, const struct wrong_entry *wrong)
+/* Closes the store, and returns its owned LastChange, which must also be the last outage. */
+static json_t *take_last_change(struct fixture *fixture)
 {
     struct history history = {0};
-    struct fixture fixture;
 
-    open_failover(&fixture, start_ms, wrong);
-    assert_int_equal(history_update(&history, fixture.store), 0);
+    assert_int_equal(history_update(&history, fixture->store), 0);
     const json_t *record = history_find(&history, text(LEADER_KEY));
     json_t *change = json_incref(json_object_get(record, "LastChange"));
 
     assert_null(history_last_outage(&history, record));
     history_deinit(&history);
-    fixture_close(&fixture);
+    fixture_close(fixture);
     return change;
+}
+
+static json_t *last_change(int64_t start_ms, const struct wrong_entry *wrong)
+{
+    struct fixture fixture;
+
+    open_failover(&fixture, start_ms, wrong);
+    return take_last_change(&fixture);
+}
+
+/* The leader's clock jumps `at_ms` after the beginning of that failover. */
+static json_t *last_change_with_jump(int64_t start_ms, int64_t at_ms, int64_t jump_ms)
+{
+    const struct journal_entry jump = {.kind = JOURNAL_CLOCK_JUMPED,
+                                       .index = 1,
+                                       .time_ms = (uint64_t)(start_ms + at_ms + jump_ms),
+                                       .since_ms = (uint64_t)(start_ms + at_ms)};
+    struct fixture fixture;
+    int64_t offset_ms = 0;
+
+    fixture_open(&fixture);
+    fixture_begin(&fixture);
+    kv_set(&fixture.txn, 1, text("service/shop/config"), SLICE_EMPTY, 0);
+    for (size_t i = 0; i <= ARRAY_COUNT(failover); i++) {
+        const bool ended = i == ARRAY_COUNT(failover);
+
+        if (offset_ms == 0 && (ended || failover[i].at_s * 1000 > at_ms)) {
+            journal_append(&fixture.txn, &jump);
+            offset_ms = jump_ms;
+        }
+        if (!ended) {
+            append(&fixture, failover[i].kind, failover[i].node, failover[i].status,
+                   start_ms + failover[i].at_s * 1000 + offset_ms);
+        }
+    }
+    fixture_commit(&fixture);
+    return take_last_change(&fixture);
+}
+
+static void a_jump_of_the_clock_gives_the_right_length_or_none(void **state)
+{
+    static const int64_t jumps_ms[] = {-HOUR_MS, -40000, -5000, 5000, 40000, HOUR_MS};
+    const int64_t start_ms = (int64_t)wall_now_ms() - 24 * HOUR_MS;
+
+    (void)state;
+    for (unsigned seed = 1; seed <= 200; seed++) {
+        unsigned random = seed;
+        const int64_t at_ms =
+            rand_r(&random) % (seed % 2 == 0 ? 30000 : 600000) - (seed % 2 == 0 ? 0 : 300000);
+        json_t *change = last_change_with_jump(
+            start_ms, at_ms, jumps_ms[(size_t)rand_r(&random) % ARRAY_COUNT(jumps_ms)]);
+        const json_t *most = json_object_get(change, "MaxSeconds");
+        const bool is_far = at_ms < -60000 || at_ms > 150000;
+
+        assert_string_equal(json_get_text(change, "Kind"), "failover");
+        if (most != NULL ? json_number_value(most) != 24
+                         : is_far || json_number_value(json_object_get(change, "MinSeconds")) > 0) {
+            fail_msg("seed %u: %s", seed, json_dumps(change, 0));
+        }
+        json_decref(change);
+    }
 }
 
 /* Regression test: one entry from the future hid all later failovers. */
@@ -489,6 +548,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_removed_cluster_is_forgotten),
         cmocka_unit_test(the_last_change_follows_restarts_and_the_return_of_the_name),
         cmocka_unit_test(a_wrong_time_does_not_change_the_description_of_a_failover),
+        cmocka_unit_test(a_jump_of_the_clock_gives_the_right_length_or_none),
         cmocka_unit_test(an_entry_from_the_future_is_neither_the_journals_beginning_nor_its_end),
     };
 

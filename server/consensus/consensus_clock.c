@@ -119,7 +119,7 @@ void consensus_clock_announce(struct consensus *consensus, raft_id to)
 void consensus_on_clock(struct consensus *consensus, raft_id from, struct slice payload)
 {
     enum { AGREEMENT_MS = 500 };
-    struct consensus_journal *journal = &consensus->journal;
+    struct consensus_loop *loop = &consensus->loop;
     struct reader it = reader_from(payload);
     const uint64_t wall_ms = reader_u64(&it);
 
@@ -129,10 +129,10 @@ void consensus_on_clock(struct consensus *consensus, raft_id from, struct slice 
     const int64_t heard_ms = clock_ahead_of_uptime_ms(wall_ms);
 
     /* A message that has been delayed shows too early a time, and disagrees with the last one. */
-    if (llabs(heard_ms - journal->clock_heard_ms) < AGREEMENT_MS) {
-        journal->clock_ms = heard_ms;
+    if (llabs(heard_ms - loop->wall_heard_ms) < AGREEMENT_MS) {
+        loop->wall_ahead_ms = heard_ms;
     }
-    journal->clock_heard_ms = heard_ms;
+    loop->wall_heard_ms = heard_ms;
 }
 
 void consensus_clock_sweep(struct consensus *consensus)
@@ -146,9 +146,9 @@ void consensus_clock_sweep(struct consensus *consensus)
     const uint64_t wall_ms = wall_now_ms();
     const int64_t own_ms = clock_ahead_of_uptime_ms(wall_ms);
     const int64_t jump_ms =
-        consensus->journal.clock_ms == 0 ? 0 : own_ms - consensus->journal.clock_ms;
+        consensus->loop.wall_ahead_ms == 0 ? 0 : own_ms - consensus->loop.wall_ahead_ms;
 
-    consensus->journal.clock_ms = own_ms;
+    consensus->loop.wall_ahead_ms = own_ms;
     if (llabs(jump_ms) < JUMP_MS || consensus->feature_level.cluster < FEATURE_LEVEL_1_4) {
         return;
     }

@@ -125,6 +125,9 @@ struct consensus_loop {
     int64_t boottime_ahead_ns; /* CLOCK_BOOTTIME minus CLOCK_MONOTONIC at startup */
     uint64_t suspended_ms;     /* how long the machine has been suspended since startup */
     struct consensus_pauses pauses; /* the gaps that running_ms leaves out */
+    /* By how much the leader's wall clock, which dates the journal, is ahead of this machine's
+     * uptime: as far as that is confirmed, and by the last MESSAGE_CLOCK. Each is 0 if unknown. */
+    int64_t wall_ahead_ms, wall_heard_ms;
 };
 
 /* State that the thread writing the Raft log reports to the event loop. Only consensus_loop.c,

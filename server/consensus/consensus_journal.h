@@ -44,9 +44,6 @@ struct consensus_journal {
     bool restarted;      /* This server has started with entries in its log. */
     uint64_t stopped_ms; /* the Unix time of the last of those that has one, or 0 */
     uint64_t refused;    /* requests that have failed for lack of a leader since lost_ms */
-    /* By how much the leader's wall clock, which dates the entries, is ahead of this machine's
-     * uptime: as far as that is confirmed, and by the last MESSAGE_CLOCK. Each is 0 if unknown. */
-    int64_t clock_ms, clock_heard_ms;
 };
 
 /* Remembers the time of the last entry in the log that has just been opened. If all servers were

@@ -20,14 +20,19 @@ from schedules import HOST_CHANGES
 OUTAGES = ("failover", "switchover", "restart", "ongoing", "no-commits")
 
 
-def stated_outages(history):
-    """Yields the start, the end and the incident. Those after a step of a server's clock are left
-    out, because their times cannot be compared with the writers'."""
-    steps = [
+def server_steps(history):
+    """Returns the earliest time that a server's clock has shown after each of its steps."""
+    return [
         event["start"] + min(0, event["step"])
         for event in history["events"]
         if event["kind"] == "clock" and {*event["hosts"]} & {*history["servers"]}
     ]
+
+
+def stated_outages(history):
+    """Yields the start, the end and the incident. Those after a step of a server's clock are left
+    out, because their times cannot be compared with the writers'."""
+    steps = server_steps(history)
     for incident in history.get("incidents", []):
         start = datetime.datetime.fromisoformat(incident["Time"]).timestamp() - history["began"]
         end = start + incident.get("OutageSeconds", history["end"] - start)
@@ -104,6 +109,7 @@ def recording(history):
         "changes": outage_bounds.find_changes(
             role for role in history["roles"] if role[1] in history["databases"]
         ),
+        "stepped": bool(server_steps(history)),
         "strict": history["schedule"]["settings"]["replication"] == "strict",
         "faults": [
             (event["start"], event["end"], fault, event["hosts"] + event.get("peers", []))

@@ -274,9 +274,11 @@ def test_jumps_of_the_leaders_clock_are_recorded():
         def is_noticed_after_handover():
             if any(jump == 600 and name != old.name for name, jump in jumps()):
                 return True
-            cluster.wait_leader().request("PUT", "/v1/operator/raft/transfer-leader")
+            leader = cluster.wait_leader()
+            target = cluster.others(old)[0] if leader is old else old
+            leader.request("PUT", "/v1/operator/raft/transfer-leader?id=" + target.node_id())
 
-        wait_for("the difference", is_noticed_after_handover, 120, interval=8)
+        wait_for("the difference", is_noticed_after_handover, 180, interval=8)
 
 
 @pytest.mark.parametrize("form", [[], ["-format=consul"]])

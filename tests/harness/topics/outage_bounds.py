@@ -5,10 +5,14 @@ bounds, and the cause must name an injected fault or be "unknown".
 There is one exception. In strict mode, a writable primary commits nothing until a standby has
 connected. The outage is over by then, so the gap counts only up to the promotion.
 
+After a jump of the Raft leader's clock, an incident's time no longer says which gap it is about.
+The whole run is then compared as one episode.
+
 A recording is a JSON object. Its times are seconds since `began`, which is a Unix time.
 
 gaps       the start and the end of each time in which no member has committed
 changes    the times at which a PostgreSQL has become a primary, or has ceased to be one
+stepped    present and true if the clock of a server was set
 strict     present and true if the cluster has synchronous_mode_strict
 faults     the start, the end, the key in CAUSES and the hosts of each fault
 journal    the entries of the journal
@@ -81,9 +85,13 @@ def episodes(recording: Recording) -> Iterator[tuple[float, float, float, list[A
             start -= recording["began"]
             periods.append((start, start + incident["Steps"][-1]["Seconds"], incident))
     periods.sort(key=lambda period: period[0])
+    has_jumped = recording.get("stepped") and any(
+        entry["Kind"] == "clock-jumped" for entry in recording["journal"]
+    )
+    reach = math.inf if has_jumped else TOLERANCE
     while periods:
         run = [periods.pop(0)]
-        while periods and periods[0][0] <= max(end for _, end, _ in run) + TOLERANCE:
+        while periods and periods[0][0] <= max(end for _, end, _ in run) + reach:
             run.append(periods.pop(0))
         seconds = sum(end - start for start, end, incident in run if not incident)
         yield run[0][0], max(one[1] for one in run), seconds, [one[2] for one in run if one[2]]

@@ -59,6 +59,7 @@ FINDINGS_PAGE = "docs/reference/doctor.md"
 GUARANTEES_PAGE = "docs/reference/guarantees.md"
 MUTANTS = "tests/sim/mutants/"
 GUARANTEE_TESTS = MUTANTS + "guarantees.toml"
+REASONS_TABLE = "server/diagnostics/patroni/patroni_reasons.h"
 ARCHITECTURE_PAGE = "docs/internals/architecture.md"
 # The releases before 1.2.0, but not a part of an address or of a longer version.
 OLD_VERSION = re.compile(r"(?<![\w.])(?:0\.[1-9]|1\.[01])\.0(?!\.?\w)")
@@ -401,8 +402,8 @@ def finding_texts():
         if advice == "NULL":
             advice = '"The advice depends on the reason; see docs/reference/patroni-status.md."'
             reasons = re.findall(
-                r"%s,%s,%s\)" % (status.upper().replace("-", "_"), text, text),
-                read("server/diagnostics/patroni/patroni_reasons.h"),
+                r"%s,[^,]+,[^,]+,%s,%s\)" % (status.upper().replace("-", "_"), text, text),
+                read(REASONS_TABLE),
             )
             if len(reasons) == 1:
                 advice = reasons[0][1]
@@ -434,15 +435,26 @@ def markdown_of(expression, code):
     return re.sub(r"docs/([\w/-]+\.md)(#[\w-]+)?", r"[\1](../\1\2)", text)
 
 
-def check_findings(write=False):
+def runbook_rows():
+    """Yields a table's path, a code of `doctor`, and the name of one of that code's runbooks."""
     path = "server/diagnostics/runbook/runbook.c"
+    for code, name in parse_rows(path, read(path), r"^    \{", r'"(.+)", "(.+)"\}'):
+        yield path, code, name
+    row = r'\w+,\s*"(.+?)",\s*\w+,\s*\w+,\s*(\w+),\s*\w+,\s*(?:"([\w-]+)"|NULL),'
+    for reason, problem, name in parse_rows(REASONS_TABLE, read(REASONS_TABLE), r"^REASON\(", row):
+        if name:
+            yield REASONS_TABLE, "patroni-" + problem.lower().replace("_", "-"), name
+        if reason == "primary-down":  # patroni_text.c gives this reason to a second problem.
+            yield REASONS_TABLE, "patroni-not-in-dns", name
+
+
+def check_findings(write=False):
     runbooks = collections.defaultdict(set)
-    reasons = read("server/diagnostics/patroni/patroni_reasons.h")
     codes = finding_codes()
-    for code, reason, name in parse_rows(path, read(path), r"^    \{", r'"(.+)", (.+), "(.+)"\}'):
+    for path, code, name in runbook_rows():
         runbooks[code].add("[%s](../runbooks/%s.md)" % (name, name))
-        if code not in codes or (reason != "NULL" and reason not in reasons):
-            yield "%s: the program does not report %s, %s" % (path, code, reason)
+        if code not in codes:
+            yield "%s: the program does not report %s" % (path, code)
     texts, lines = finding_texts(), [""]
     for code in sorted(codes):
         severity, summary, advice = texts[code]

@@ -121,7 +121,7 @@ def test_an_additional_entry_is_reported(monkeypatch, check, path, name):
         (check_docs.check_findings, FINDINGS_TABLE, '"dns-ttl"', '"invented"', "invented"),
         (check_docs.check_findings, FINDINGS_TABLE, "Check NTP", "Invented", "Invented"),
         (check_docs.check_findings, RUNBOOK_TABLE, '"disk-slow"', '"gone"', "not report gone"),
-        (check_docs.check_findings, RUNBOOK_TABLE, '"api-silent"', '"gone"', "does not report"),
+        (check_docs.check_findings, check_docs.REASONS_TABLE, '"replica-down"', '"gone"', "gone"),
         (check_docs.check_settings, SETTINGS_PAGE, "`takeover`", "`invented`", "does not have"),
         (check_docs.check_settings, SETTINGS_PAGE, "A file for the [^|]*", "", "no meaning"),
         (check_docs.check_settings, SETTINGS_PAGE, '`"dc1"`', "", "no default for `datacenter`"),

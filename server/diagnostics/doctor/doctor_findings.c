@@ -793,7 +793,11 @@ static void put_finding(struct buffer *out, const struct row *rows, size_t count
     json_member_text(out, "Source", source_of(rows->kind));
     put_text(out, "Summary", rows->kind->summary, rows, count);
     put_text(out, "Advice", advice_of(rows->kind, no_quorum), rows, count);
-    runbook_put(out, code, "", problem_text(rows->finding, "Reason").data);
+    if (problem_text(rows->finding, "Runbook").size > 0) {
+        json_member_string(out, "Runbook", problem_text(rows->finding, "Runbook"));
+    } else {
+        runbook_put(out, code, "", NULL);
+    }
     put_lines(out, rows->finding);
     json_member_open(out, "Nodes", '[');
     for (size_t i = 0; i < count && rows[i].node.size > 0; i++) {

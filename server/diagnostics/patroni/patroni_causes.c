@@ -13,29 +13,10 @@ enum step {
 };
 
 static const enum step steps[PREDICT_REASONS + 1] = {
-    [PREDICT_PROMOTING] = STEP_DOWN,
-    [PREDICT_PRIMARY_DOWN] = STEP_DOWN,
-    [PREDICT_REPLICATION_LOST] = STEP_DOWN,
-    [PREDICT_REPLICA_DOWN] = STEP_DOWN,
-    [PREDICT_REPLICA_SILENT] = STEP_DOWN,
-    [PREDICT_API_SILENT] = STEP_DOWN,
-    [PREDICT_MEMBER_DOWN] = STEP_DOWN,
-    [PREDICT_MEMBER_LOST] = STEP_DOWN,
-    [PREDICT_NOT_REPLICATING] = STEP_NOT_REPLICATING,
-    [PREDICT_NO_REPLICA] = STEP_NOT_REPLICATING,
-    [PREDICT_STRICT_MODE] = STEP_EFFECT,
-    [PREDICT_STANDBY_NAMES] = STEP_EFFECT,
-    [PREDICT_STANDBY_LOST] = STEP_EFFECT,
-    [PREDICT_STANDBY_UNREACHABLE] = STEP_EFFECT,
-    [PREDICT_SOURCE_LOST] = STEP_EFFECT,
-    [PREDICT_OUTRANKED] = STEP_EFFECT,
-    [PREDICT_OLD_TIMELINE] = STEP_EFFECT,
-    [PREDICT_LAGGING] = STEP_EFFECT,
-    [PREDICT_NOT_SYNCHRONOUS] = STEP_EFFECT,
-    [PREDICT_DIVERGED] = STEP_EFFECT,
-    [PREDICT_REPLICA_LATE] = STEP_EFFECT,
-    [PREDICT_REPLICA_OMITTED] = STEP_EFFECT,
-    [PREDICT_UNCONFIRMED] = STEP_EFFECT,
+#define REASON(id, name, questions, outcome, problem, step, ...) STEP_##step,
+#include "server/diagnostics/patroni/patroni_reasons.h"
+#undef REASON
+    STEP_NONE, /* for a problem without a reason */
 };
 
 static enum step step_of(const struct patroni_cluster *cluster, const struct patroni_item *item)

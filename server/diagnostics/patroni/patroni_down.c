@@ -6,7 +6,6 @@
 #include "server/base/json.h"
 #include "server/base/wall.h"
 #include "server/diagnostics/patroni/patroni_internal.h"
-#include "server/diagnostics/runbook/runbook.h"
 
 bool patroni_is_down(const struct patroni_member_facts *member)
 {
@@ -41,7 +40,7 @@ static void down_add(struct patroni_cluster *cluster, struct slice name, uint64_
     json_member_format(out, "Advice",
                        "Unless it returns, this becomes a warning by %.10s %.8s UTC.", due,
                        due + strlen("YYYY-MM-DDT"));
-    runbook_put(out, "patroni-", "degraded", "member-down");
+    patroni_put_runbook(out, PREDICT_MEMBER_DOWN);
     buffer_append_char(out, '}');
 }
 

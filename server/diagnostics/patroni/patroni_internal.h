@@ -264,6 +264,8 @@ bool patroni_is_detached(const struct patroni_cluster *cluster, struct slice mem
 /* Appends the JSON member `name` with the expansion of a template (patroni_text.c). */
 void patroni_put_text(const struct patroni_cluster *cluster, const char *name, const char *template,
                       struct slice subject);
+/* Appends the JSON member Runbook for a reason that is a problem. */
+void patroni_put_runbook(struct buffer *out, enum predict_reason reason);
 /* Appends the JSON members Prediction, Problems, Status and Severity to the cluster's open object.
  */
 void patroni_put_problems(const struct patroni_cluster *cluster);

@@ -140,10 +140,10 @@ static const struct {
     unsigned questions;
     enum patroni_outcome outcome;
     enum patroni_problem problem;
-    const char *summary, *advice, *both;
+    const char *runbook, *summary, *advice, *both;
 } predictions[PREDICT_REASONS] = {
-#define REASON(id, name, questions, outcome, problem, summary, advice)                             \
-    {name,   ABOUT_##questions, PATRONI_##outcome, PATRONI_##problem, summary,                     \
+#define REASON(id, name, questions, outcome, problem, step, runbook, summary, advice)              \
+    {name,   ABOUT_##questions, PATRONI_##outcome, PATRONI_##problem, runbook, summary,            \
      advice, summary " " advice},
 #include "server/diagnostics/patroni/patroni_reasons.h"
 #undef REASON
@@ -323,6 +323,12 @@ static void put_declaration(const struct patroni_cluster *cluster)
 }
 
 /* `worst` is the highest severity of the problem and its effects, or PATRONI_OK for an effect. */
+void patroni_put_runbook(struct buffer *out, enum predict_reason reason)
+{
+    runbook_put(out, "patroni-", problems[predictions[reason].problem].name,
+                predictions[reason].runbook);
+}
+
 static void put_problem(const struct patroni_cluster *cluster, const struct patroni_item *item,
                         enum patroni_severity worst)
 {
@@ -331,7 +337,7 @@ static void put_problem(const struct patroni_cluster *cluster, const struct patr
     struct buffer *out = cluster->out;
     struct words words = problems[problem];
     struct slice subject = cluster->subject[problem];
-    const char *reason_name = "";
+    const char *runbook = NULL;
 
     json_open(out, '{');
     json_member_text(out, "Status", words.name);
@@ -345,8 +351,8 @@ static void put_problem(const struct patroni_cluster *cluster, const struct patr
         json_member_string(out, "Node", item->node);
     }
     if (reason != PREDICT_REASONS) {
-        reason_name = predictions[reason].name;
-        json_member_text(out, "Reason", reason_name);
+        runbook = predictions[reason].runbook;
+        json_member_text(out, "Reason", predictions[reason].name);
         words.advice = predictions[reason].both;
         subject = cluster->prediction.member[reason];
         patroni_put_text(cluster, "Detail", predictions[reason].summary, subject);
@@ -358,8 +364,8 @@ static void put_problem(const struct patroni_cluster *cluster, const struct patr
     } else if (problem == PATRONI_NO_PRIMARY) {
         words.advice = no_primary_advice(cluster);
     } else if (problem == PATRONI_NOT_IN_DNS && cluster->health->holder_down) {
-        reason_name = predictions[PREDICT_PRIMARY_DOWN].name;
-        json_member_text(out, "Reason", reason_name);
+        runbook = predictions[PREDICT_PRIMARY_DOWN].runbook;
+        json_member_text(out, "Reason", predictions[PREDICT_PRIMARY_DOWN].name);
         words.summary = "Patroni cluster {Cluster}: {Holder} holds the lock, but does not respond "
                         "as the {Role}, so DNS may name none.";
         words.advice = "Check its host, and its Patroni and PostgreSQL logs.[ Its instance fails a "
@@ -379,7 +385,7 @@ static void put_problem(const struct patroni_cluster *cluster, const struct patr
     } else {
         patroni_put_text(cluster, "Advice", words.advice, subject);
     }
-    runbook_put(out, "patroni-", problems[problem].name, reason_name);
+    runbook_put(out, "patroni-", problems[problem].name, runbook);
     if (problem == PATRONI_UNPROTECTED &&
         (cluster->reason == REASON_NOT_DECLARED || cluster->reason == REASON_NO_SERVICE)) {
         put_declaration(cluster);

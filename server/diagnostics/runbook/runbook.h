@@ -6,9 +6,9 @@
 #include "kv/util/buffer.h"
 
 /* Appends the member Runbook to an open JSON object. The problem's code in `doctor` is `prefix`
- * followed by `status`, and `reason` is its Reason or "". A problem without a runbook gets its
- * paragraph in docs/reference/doctor.md. Borrows all arguments. A lack of memory sets
- * out->failed. */
-void runbook_put(struct buffer *out, const char *prefix, const char *status, const char *reason);
+ * followed by `status`. `name` is the runbook of its reason, or NULL for that of the code. A
+ * problem without either gets its paragraph in docs/reference/doctor.md. Borrows all arguments. A
+ * lack of memory sets out->failed. */
+void runbook_put(struct buffer *out, const char *prefix, const char *status, const char *name);
 
 #endif

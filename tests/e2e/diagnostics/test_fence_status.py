@@ -1,5 +1,5 @@
 """Tests what status, doctor, explain, the metrics and the web UI say about a cluster's fence. The
-tests write the fence's keys themselves. test_patroni_index.c has every state and its timing."""
+tests write the fence's keys themselves. test_patroni_status.c has each state and its timing."""
 import datetime
 import json
 import time

@@ -47,7 +47,9 @@ def test_the_commands_in_the_guide_work(machine):
     for name in ("validate", "start", "check", "reload"):
         machine.shell(BLOCKS[name])
     assert "Serving http on the service manager's socket" in machine.unit_log()
-    assert "cannot keep the store's lock file in memory" not in machine.unit_log()
+    # The unit's sandbox must leave /proc, without which the store is an ordinary file.
+    maps = machine.shell("cat /proc/%s/maps" % show(machine, "MainPID")).stdout
+    assert "/memfd:proconsul-store" in maps
     machine.shell(BLOCKS["stop"])
     assert show(machine, "Result") == "success"
 

@@ -15,6 +15,7 @@
 #include "kv/util/feature_level.h"
 #include "kv/util/percent.h"
 #include "server/agent/mirror/mirror.h"
+#include "server/agent/mirror/mirror_store.h"
 #include "server/base/duration.h"
 #include "server/base/log.h"
 #include "server/base/wall.h"
@@ -623,6 +624,8 @@ static int feed_open(struct dns_feed *feed, struct errmsg *err)
                   "discarding the saved DNS mirror, whose last contact with the servers was more "
                   "than %d days ago",
                   SAVED_DAYS_MAX);
+    } else if (mirror_store_is_obsolete(feed->store)) {
+        log_write(LOG_WARN, "agent.dns", "discarding the saved DNS mirror, which 0.9.0 wrote");
     } else if (feed_start_mirror(feed, err) == 0) {
         return 0;
     } else {

@@ -114,7 +114,7 @@ static bool entry_is_kept(const struct mirror_entry *entry)
 
 static bool kind_needs_query(const struct mirror *mirror, enum dns_mirror_kind kind)
 {
-    return mirror->subscription.unsupported || mirror_holds_result(kind);
+    return mirror->subscription.unsupported || mirror_kind_is_result(kind);
 }
 
 /* Starts to keep the entry current. */
@@ -303,7 +303,7 @@ static int entry_put(struct mirror *mirror, const struct mirror_entry *entry,
                      const struct mirror_update *update, bool *exists, struct errmsg *err)
 {
     if (mirror->indexes_void && update->source != MIRROR_FROM_POLL &&
-        !mirror_holds_result(entry->kind)) {
+        !mirror_kind_is_result(entry->kind)) {
         const int rc = mirror_store_forget_indexes(mirror->options.store);
 
         if (rc != 0) {
@@ -351,7 +351,7 @@ bool entry_store(struct mirror *mirror, struct mirror_entry *entry, struct mirro
     entry->saved = false;
     entry->provisional = false;
     entry->has_patroni = entry->kind == DNS_MIRROR_SERVICE &&
-                         mirror_store_has_patroni(mirror->options.store, entry_name(entry));
+                         mirror_service_is_of_patroni(mirror->options.store, entry_name(entry));
     entry_set_exists(mirror, entry, exists);
     return true;
 }
@@ -448,7 +448,7 @@ void mirror_set_unsupported(struct mirror *mirror, bool unsupported, uint64_t no
     mirror->subscription.due_ms = unsupported ? UINT64_MAX : now_ms;
     mirror->indexes_void = true;
     for (struct mirror_entry *entry = NULL; (entry = entry_next(mirror, entry)) != NULL;) {
-        if (!mirror_holds_result(entry->kind)) {
+        if (!mirror_kind_is_result(entry->kind)) {
             entry->good_ms = entry_is_current(entry) ? now_ms : entry->good_ms;
             entry_detach(mirror, entry);
             entry_attach(mirror, entry, now_ms);
@@ -461,7 +461,7 @@ void mirror_set_unsupported(struct mirror *mirror, bool unsupported, uint64_t no
 }
 
 /* Drops the entries that have not been queried for a long time. While the servers are unreachable,
- * an entry that holds data is kept, because it could not be fetched again. */
+ * an entry that has data is kept, because it could not be fetched again. */
 static void entries_drop_idle(struct mirror *mirror, uint64_t now_ms)
 {
     for (struct mirror_entry *entry = entry_next(mirror, NULL), *next; entry != NULL;
@@ -629,11 +629,8 @@ int mirror_new(const struct mirror_options *options, uint64_t now_ms, struct mir
     TAILQ_INIT(&mirror->absent);
     TAILQ_INIT(&mirror->subscription.behind);
     mirror->housekeeping_ms = now_ms + HOUSEKEEPING_MS;
-    int rc = mirror_store_upgrade(options->store);
+    int rc = mirror_store_each(options->store, load_entry, &load);
 
-    if (rc == 0) {
-        rc = mirror_store_each(options->store, load_entry, &load);
-    }
     if (rc == 0) {
         rc = load_patroni(mirror);
     }

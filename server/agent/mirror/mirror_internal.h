@@ -158,7 +158,7 @@ uint64_t mirror_good_until_ms(const struct mirror *mirror, uint64_t good_ms, uin
 /* Moves the entries of the catalog from the subscription to blocking queries, or back. */
 void mirror_set_unsupported(struct mirror *mirror, bool unsupported, uint64_t now_ms);
 /* Calls on_update and on_confirmed if they are due. They may call this module, so the caller must
- * hold no pointer to an entry. */
+ * keep no pointer to an entry. */
 void mirror_report(struct mirror *mirror);
 
 /* --- mirror_query.c and mirror_subscription.c, which offer the same operations --- */
@@ -180,5 +180,10 @@ void subscription_restart(struct mirror *mirror, uint64_t now_ms);
 void queries_confirm(struct mirror *mirror, uint64_t now_ms);
 /* Returns true if the entry's blocking query keeps it current. */
 bool query_is_current(const struct mirror_entry *entry);
+
+/* --- mirror_patroni.c --- */
+
+/* Returns true if the stored service belongs to a Patroni cluster, and false after an error. */
+bool mirror_service_is_of_patroni(struct store *store, struct slice service);
 
 #endif

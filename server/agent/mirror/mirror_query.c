@@ -175,7 +175,7 @@ static bool result_is_empty(const struct mirror_entry *entry, struct slice recor
     struct query_result result;
 
     return records.size == 0 ||
-           (mirror_holds_result(entry->kind) && query_result_decode(records, &result) &&
+           (mirror_kind_is_result(entry->kind) && query_result_decode(records, &result) &&
             result.instances.size == 0);
 }
 
@@ -209,7 +209,7 @@ static void query_take(struct mirror *mirror, struct mirror_entry *entry, uint64
     const bool changed = !query->vouched || hash != query->hash;
 
     /* An unchanged response is needed too if its index is new. The response for another entry may
-     * have changed a node that both share, for example by adding a check that is gone again. */
+     * have changed a node that both have, for example by adding a check that is gone again. */
     const bool stores = changed || index != entry->index;
 
     if (stores && !entry_store(mirror, entry, update)) {

@@ -8,8 +8,6 @@
 #include "kv/catalog/catalog_key.h"
 #include "kv/catalog/instance_view.h"
 #include "kv/catalog/query_result.h"
-#include "kv/catalog/readers.h"
-#include "server/agent/mirror/mirror_convert.h"
 #include "server/agent/mirror/mirror_parse.h"
 #include "server/agent/mirror/mirror_store.h"
 #include "server/net/address.h"
@@ -27,7 +25,7 @@ static const char mark_kinds[DNS_MIRROR_KINDS] = {'s', 'n', 'a', 'q', 'f'};
 
 enum { MARK_KEY_BYTES = sizeof(MARK_PREFIX) + MIRROR_NAME_BYTES_MAX };
 
-/* Key prefix of per-node records in STORE_INDEX. Each holds the Raft index of the newest response
+/* Key prefix of per-node records in STORE_INDEX. Each has the Raft index of the newest response
  * that described the node and its node-level checks. Two services on one node are fetched
  * separately, and the older response may arrive last. The record keeps that response from
  * overwriting newer data about the node. */
@@ -41,8 +39,8 @@ enum { NODE_KEY_BYTES = sizeof(NODE_PREFIX) + CATALOG_NAME_BYTES_MAX };
 /* The key in STORE_SETTING of the time from mirror_stamp_put, a u64. */
 #define STAMP_KEY SLICE_LITERAL("stamp")
 
-/* This record in STORE_INDEX repeats the store's applied index. Without it, this version and
- * 1.2.0 take a saved mirror for one that needs mirror_convert. */
+/* This record in STORE_INDEX repeats the store's applied index. Version 0.9.0 did not write it, and
+ * kept other records. This version and 1.3.0 recognize their own saved mirror by it. */
 #define WRITTEN_KEY SLICE_LITERAL("written")
 
 /* --- marks: records that say that an entry has been fetched --- */
@@ -225,7 +223,7 @@ struct response {
     uint64_t applied;
     struct slice service; /* The service's name, or empty for other kinds of entry. */
     struct mirror_contents contents;
-    /* Holds the checks of one registration after registration_keep_checks has filtered them. */
+    /* The checks of one registration after registration_keep_checks has filtered them. */
     struct buffer scratch;
     struct buffer gone; /* Records to remove, as pairs of node name and ID. */
     /* Output buffer for ended sessions, which the catalog functions require. A mirror has no
@@ -668,7 +666,7 @@ static bool response_apply(struct response *response, struct mark *mark)
     return true;
 }
 
-/* Fills in the mark of a prepared query, which holds its whole result. Returns false if that is
+/* Fills in the mark of a prepared query, which contains its whole result. Returns false if that is
  * invalid. */
 static bool result_mark(struct slice records, struct mark *mark, struct errmsg *err)
 {
@@ -694,7 +692,7 @@ static int response_write(struct response *response, struct store *store, struct
     if (!store_ok(txn)) {
         return write_commit(txn);
     }
-    const bool valid = mirror_holds_result(update->kind)
+    const bool valid = mirror_kind_is_result(update->kind)
                            ? result_mark(update->records, mark, response->err)
                            : response_apply(response, mark);
 
@@ -713,7 +711,7 @@ int mirror_store_put(struct store *store, const struct mirror_update *update, bo
     struct mark mark = {.index = update->index, .name = SLICE_EMPTY};
     int rc = 0;
 
-    if (!mirror_holds_result(update->kind)) {
+    if (!mirror_kind_is_result(update->kind)) {
         rc = mirror_parse(update, response.service, &response.contents, err);
     }
     if (rc == 0) {
@@ -733,7 +731,7 @@ int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct sli
     struct mark mark = {.name = SLICE_EMPTY};
 
     response.applied = write_begin(store, &response.txn);
-    if (!mirror_holds_result(kind)) {
+    if (!mirror_kind_is_result(kind)) {
         (void)response_apply(&response, &mark); /* It has no record that could be refused. */
     }
     store_delete(&response.txn, STORE_SETTING, mark_key(key, kind, name));
@@ -760,22 +758,16 @@ int mirror_store_forget_indexes(struct store *store)
     return write_commit(&txn);
 }
 
-int mirror_store_upgrade(struct store *store)
+bool mirror_store_is_obsolete(struct store *store)
 {
     struct store_txn txn;
     uint64_t term, applied;
 
-    store_write_begin(store, &txn);
+    store_read_begin(store, &txn);
     store_applied_get(&txn, &term, &applied);
-    if (store_index_get(&txn, WRITTEN_KEY) != applied) {
-        /* Marks and views of this version are from before a downgrade, and 0.9.0 has not updated
-         * them. */
-        remove_all(&txn, STORE_SETTING, SLICE_LITERAL(MARK_PREFIX));
-        store_table_clear(&txn, STORE_PRIMARY);
-        mirror_convert(&txn, applied, SLICE_LITERAL(MARK_PREFIX));
-        store_index_set(&txn, WRITTEN_KEY, applied);
-    }
-    return write_commit(&txn);
+    const bool obsolete = store_index_get(&txn, WRITTEN_KEY) != applied;
+
+    return store_read_end(&txn) == STORE_OK && obsolete;
 }
 
 int mirror_store_withhold(struct store *store, bool withhold)
@@ -834,77 +826,5 @@ int mirror_store_each(struct store *store,
         visit(context, kind, name, mark.index, mark.exists);
     }
     store_scan_end(&scan);
-    return store_read_end(&txn);
-}
-
-/* --- Patroni's clusters --- */
-
-/* Only this many instances of a service are examined, because that happens at each of its changes.
- */
-enum { PATRONI_INSTANCES_TRIED = 64 };
-
-static bool instance_is_of_patroni(struct store_txn *txn, const struct catalog_service *service)
-{
-    struct reader tags = strings_begin(service->tags);
-    struct slice tag, view;
-
-    if (instance_is_declared(service) || readers_mode_of(service) != READERS_MODE_UNSET) {
-        return true;
-    }
-    if (!primary_concerns(service)) {
-        return false;
-    }
-    /* Consul's servers tie no instance, so the tag must do. */
-    while (strings_next(&tags, &tag)) {
-        if (instance_is_leader_tag(tag)) {
-            return true;
-        }
-    }
-    return instance_view_find_stored(txn, service->node, service->id, &view);
-}
-
-static bool service_has_patroni(struct store_txn *txn, struct slice name)
-{
-    struct catalog_scan scan;
-    struct catalog_service service;
-    bool found = false;
-
-    catalog_instances_begin(&scan, txn, name);
-    for (size_t i = 0;
-         !found && i < PATRONI_INSTANCES_TRIED && catalog_instances_next(&scan, &service, NULL);
-         i++) {
-        found = instance_is_of_patroni(txn, &service);
-    }
-    catalog_scan_end(&scan);
-    return found;
-}
-
-bool mirror_store_has_patroni(struct store *store, struct slice service)
-{
-    struct store_txn txn;
-
-    store_read_begin(store, &txn);
-    const bool found = service_has_patroni(&txn, service);
-
-    return store_read_end(&txn) == STORE_OK && found;
-}
-
-int mirror_list_patroni(struct store *store, struct buffer *names)
-{
-    struct store_txn txn;
-    struct store_scan scan;
-    enum dns_mirror_kind kind;
-    struct slice name;
-    struct mark mark;
-
-    store_read_begin(store, &txn);
-    store_scan_begin(&scan, &txn, STORE_SETTING, SLICE_LITERAL(MARK_PREFIX "s"));
-    while (mark_next(&scan, &kind, &name, &mark)) {
-        if (service_has_patroni(&txn, name)) {
-            buffer_put_string(names, name);
-        }
-    }
-    store_scan_end(&scan);
-    store_require_memory(&txn, !names->failed);
     return store_read_end(&txn);
 }

@@ -3,13 +3,13 @@
 
 /* Functions that maintain the store of a client agent's DNS mirror. Besides catalog records, the
  * store has a "mark" record for each entry that has been fetched, even if the name does not exist.
- * DNS answers only for names that have a mark. A mark holds the Raft index of the server's
+ * DNS answers only for names that have a mark. A mark has the Raft index of the server's
  * response, whereas the indexes in the catalog records come from a local counter. */
 
 #include "server/agent/mirror/mirror.h"
 
-/* Returns true for the entries that hold the result of a prepared query, not catalog records. */
-static inline bool mirror_holds_result(enum dns_mirror_kind kind)
+/* Returns true for the entries that contain the result of a prepared query, not catalog records. */
+static inline bool mirror_kind_is_result(enum dns_mirror_kind kind)
 {
     return kind == DNS_MIRROR_QUERY || kind == DNS_MIRROR_FAILOVER;
 }
@@ -39,9 +39,9 @@ int mirror_store_put(struct store *store, const struct mirror_update *update, bo
                      struct errmsg *err);
 /* Removes an entry, and any records that no other entry needs. Returns 0 or a store error. */
 int mirror_store_drop(struct store *store, enum dns_mirror_kind kind, struct slice name);
-/* Converts the store if version 0.9.0 has saved it. Call it before any other write. Returns 0 or a
- * store error. */
-int mirror_store_upgrade(struct store *store);
+/* Returns true if version 0.9.0 has saved the store, whose records this version would misread.
+ * Call it before any write. Returns false after an error. */
+bool mirror_store_is_obsolete(struct store *store);
 /* Resets the Raft indexes recorded for all stored entries, so that any later response counts as
  * newer than the stored data. Returns 0 or a store error. */
 int mirror_store_forget_indexes(struct store *store);
@@ -49,8 +49,6 @@ int mirror_store_forget_indexes(struct store *store);
  * hides the services and nodes that have not been fetched again since mirror_store_forget_indexes.
  * Returns 0 or a store error. */
 int mirror_store_withhold(struct store *store, bool withhold);
-/* Returns true if the stored service belongs to a Patroni cluster, and false after an error. */
-bool mirror_store_has_patroni(struct store *store, struct slice service);
 /* Calls `visit` for each entry in the store. Returns 0, or a store error if it has missed some. */
 int mirror_store_each(struct store *store,
                       void (*visit)(void *context, enum dns_mirror_kind kind, struct slice name,

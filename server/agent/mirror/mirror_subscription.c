@@ -123,7 +123,7 @@ void subscription_restart(struct mirror *mirror, uint64_t now_ms)
     }
 }
 
-/* Entries share the records of their nodes. Once the store has moved on without an entry, its
+/* A node has one record for all entries. Once the store has moved on without an entry, its
  * digest therefore no longer proves that the store has its records. */
 static void subscription_void_digests(struct mirror *mirror)
 {

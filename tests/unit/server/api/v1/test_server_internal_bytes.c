@@ -173,74 +173,21 @@ static void a_mirror_keeps_the_keys_and_the_bytes_of_its_marks(void **state)
     store_close(store);
 }
 
-/* Returns a mirror with the instance "s/m" as version 0.9.0 has saved it, after its conversion. */
-static struct store *mirror_of_0_9_0(const char *marker, struct slice facts)
+static void a_mirror_without_the_key_written_is_obsolete(void **state)
 {
-    struct catalog_registration registration = {
-        .node = {.name = TEXT("n"), .address = TEXT("a")},
-        .has_service = true,
-        .service = {.id = TEXT("s/m"),
-                    .name = TEXT("s"),
-                    .tags = strings_from_packed(TEXT("\6\0\0\0master"), 1),
-                    .extra = slice_from_text(marker)}};
-    struct buffer checks = {0}, command = {0}, records = {0};
     struct store *store;
     struct store_txn txn;
 
-    catalog_registration_add_check(&registration, &checks,
-                                   &(struct catalog_check){.id = TEXT("_patroni_tie:s/m"),
-                                                           .name = facts,
-                                                           .status = TEXT("passing"),
-                                                           .service_id = TEXT("s/m")});
-    command_encode_register(&command, &registration);
-    buffer_put_string(&records, buffer_slice(&command));
+    (void)state;
     assert_int_equal(store_open(&(struct store_options){.bytes_max = 64 << 20}, &store, NULL), 0);
-    mirror_put(store, DNS_MIRROR_SERVICE, "s", buffer_slice(&records));
+    assert_false(mirror_store_is_obsolete(store));
+    mirror_put(store, DNS_MIRROR_SERVICE, "s", SLICE_EMPTY);
+    assert_false(mirror_store_is_obsolete(store));
     store_write_begin(store, &txn);
-    store_delete(&txn, STORE_SETTING, TEXT("entry ss"));
-    store_put(&txn, STORE_SETTING, TEXT("mirror ss"), TEXT("\2\0\0\0\0\0\0\0\1\0\0\0\0\0"));
     store_delete(&txn, STORE_INDEX, TEXT("written"));
     assert_int_equal(store_write_commit(&txn), 0);
-    assert_int_equal(mirror_store_upgrade(store), 0);
-    buffer_deinit(&checks);
-    buffer_deinit(&command);
-    buffer_deinit(&records);
-    return store;
-}
-
-static void a_mirror_of_0_9_0_keeps_its_names_views_and_facts(void **state)
-{
-    static const struct {
-        const char *marker;
-        bool kept, lagging;
-    } cases[] = {
-        {"", false, false},
-        {"{\"HoldsLeaderLock\":true}", true, false},
-        {"{\"LaggingReplica\":true}", false, true},
-        {"{\"HoldsLeaderLock\":true,\"LaggingReplica\":true}", true, true},
-    };
-
-    (void)state;
-    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
-        struct store *store = mirror_of_0_9_0(
-            cases[i].marker, TEXT("\2\0\0\0\3\0\1\0\0\0k\1\0\0\0m\4\0\0\0\0\0\0\0"));
-        struct catalog_service service;
-        struct tie_facts facts;
-        struct store_txn txn;
-        struct slice mark;
-
-        store_read_begin(store, &txn);
-        assert_true(store_find(&txn, STORE_SETTING, TEXT("entry ss"), &mark));
-        assert_true(catalog_service_find(&txn, TEXT("n"), TEXT("s/m"), &service));
-        const struct instance_view view = instance_view_get(&txn, &service);
-
-        assert_int_equal(view.ignores_node_failure, cases[i].kept);
-        assert_int_equal(view.hides_replica_tag, cases[i].lagging);
-        assert_true(tie_facts_find_mirrored(&txn, &service, &facts));
-        assert_int_equal(facts.timeline, 4);
-        assert_int_equal(store_read_end(&txn), 0);
-        store_close(store);
-    }
+    assert_true(mirror_store_is_obsolete(store));
+    store_close(store);
 }
 
 /* --- Patroni --- */
@@ -385,7 +332,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(the_records_of_a_node_and_of_a_service_keep_their_bytes),
         cmocka_unit_test(the_change_feed_keeps_the_bytes_of_each_kind_of_name),
         cmocka_unit_test(a_mirror_keeps_the_keys_and_the_bytes_of_its_marks),
-        cmocka_unit_test(a_mirror_of_0_9_0_keeps_its_names_views_and_facts),
+        cmocka_unit_test(a_mirror_without_the_key_written_is_obsolete),
         cmocka_unit_test(each_flag_of_a_tie_keeps_its_bit),
         cmocka_unit_test(a_patroni_member_keeps_its_bytes),
         cmocka_unit_test(permissions_keep_their_bytes),

@@ -20,7 +20,10 @@ enum feature_level {
     /* The lowest level whose entries this version can apply. The last release can send a server
      * such entries, although the cluster has long had a higher level. */
     FEATURE_LEVEL_REPLAY_MIN = FEATURE_LEVEL_0_6,
-    FEATURE_LEVEL_MIN = FEATURE_LEVEL_0_9, /* The lowest level at which a cluster can run. */
+    /* The lowest level that a data directory or feature_level_max may name. */
+    FEATURE_LEVEL_STORED_MIN = FEATURE_LEVEL_0_9,
+    /* The level of the oldest program in a site. A leader raises a lower level to it at once. */
+    FEATURE_LEVEL_MIN = FEATURE_LEVEL_1_3,
     FEATURE_LEVEL_MAX = FEATURE_LEVEL_1_4, /* The highest level that this version supports. */
 };
 

@@ -96,7 +96,7 @@ static struct written_by format_parse(const char *text)
 
     /* A damaged file names no level. The log's entries are checked too. A rise rewrites it. */
     if (level <= 0) {
-        level = FEATURE_LEVEL_MIN;
+        level = FEATURE_LEVEL_STORED_MIN;
     } else if (level > UINT8_MAX) {
         level = UINT8_MAX;
     }
@@ -184,16 +184,16 @@ int data_format_check(const char *data_dir, struct errmsg *err)
     }
     const enum data_content content = data_format_content(data_dir);
 
-    if (content != DATA_NONE && format.level < FEATURE_LEVEL_MIN) {
+    if (content != DATA_NONE && format.level < FEATURE_LEVEL_STORED_MIN) {
         return errmsg_set(err, -1,
                           "%.200s has not reached feature level %d: upgrade all servers to 0.9.0 "
                           "first, one release at a time, and run them without feature_level_max; "
                           "see docs/how-to/upgrade.md",
-                          data_dir, FEATURE_LEVEL_MIN);
+                          data_dir, FEATURE_LEVEL_STORED_MIN);
     }
     format_keep_consul_out(data_dir);
-    if (content == DATA_NONE && format.level != FEATURE_LEVEL_MIN) {
-        return format_write(data_dir, FEATURE_LEVEL_MIN, err);
+    if (content == DATA_NONE && format.level != FEATURE_LEVEL_STORED_MIN) {
+        return format_write(data_dir, FEATURE_LEVEL_STORED_MIN, err);
     }
     return 0;
 }
@@ -211,8 +211,8 @@ enum feature_level data_format_load(const char *data_dir)
     struct written_by format;
 
     if (data_dir == NULL || format_read(data_dir, &format, &ignored) != 0 ||
-        format.level < FEATURE_LEVEL_MIN || format.level > FEATURE_LEVEL_MAX) {
-        return FEATURE_LEVEL_MIN;
+        format.level < FEATURE_LEVEL_STORED_MIN || format.level > FEATURE_LEVEL_MAX) {
+        return FEATURE_LEVEL_STORED_MIN;
     }
     return (enum feature_level)format.level;
 }

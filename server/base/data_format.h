@@ -10,14 +10,16 @@
 #include "server/base/file_queue.h"
 
 /* Checks that this version can use `data_dir`, and marks a directory without a Raft log with
- * FEATURE_LEVEL_MIN. Also adds the file `mdb`, which makes Consul's servers refuse the directory
- * (Consul 1.8.7 and 1.16.4). Call it before anything else writes to the directory. Returns 0, or -1
- * with `err` set if the format cannot be read or written, if a Consul server has run there, or if
- * the directory belongs to a later version, or to a cluster below FEATURE_LEVEL_MIN. */
+ * FEATURE_LEVEL_STORED_MIN. Also adds the file `mdb`, which makes Consul's servers refuse the
+ * directory (Consul 1.8.7 and 1.16.4). Call it before anything else writes to the directory.
+ * Returns 0, or -1 with `err` set if the format cannot be read or written, if a Consul server has
+ * run there, or if the directory belongs to a later version, or to a cluster below
+ * FEATURE_LEVEL_STORED_MIN. */
 int data_format_check(const char *data_dir, struct errmsg *err);
 /* Queues a durable write of `level` to the file. The queue logs a failure. */
 void data_format_save(struct file_queue *queue, const char *data_dir, enum feature_level level);
-/* Returns the level in the file, or FEATURE_LEVEL_MIN if there is none. `data_dir` may be NULL. */
+/* Returns the level in the file, or FEATURE_LEVEL_STORED_MIN if there is none. `data_dir` may be
+ * NULL. */
 enum feature_level data_format_load(const char *data_dir);
 
 enum data_content {

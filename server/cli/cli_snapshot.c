@@ -276,7 +276,7 @@ static int download_cluster(const struct cli_call *call, struct errmsg *err)
  * Removes the locks that the restore spares from both contents. */
 static void print_cluster(const char *prefix, struct cli_contents *now, struct cli_contents *saved)
 {
-    const bool spares = now->site.level >= FEATURE_LEVEL_MIN; /* Consul has none. */
+    const bool spares = now->site.level != 0; /* Consul has none. */
     json_t *current = json_object_get(now->keys, prefix);
     json_t *old = json_object_get(saved->keys, prefix);
     json_t *all = json_object(), *value;
@@ -363,10 +363,8 @@ static void print_acls(const struct restore_site *site, struct restore_options o
 {
     if (restore_keeps(site, options).acls) {
         (void)puts(RESTORE_ACLS_KEPT ". To get the snapshot's, add -replace-acls.");
-    } else if (options.replaces_acls || site->migrating) {
+    } else if (options.replaces_acls || site->migrating || site->level < FEATURE_LEVEL_MIN) {
         (void)puts(RESTORE_ACLS_REPLACED ".");
-    } else if (site->level < FEATURE_LEVEL_1_3) {
-        (void)puts(RESTORE_ACLS_REPLACED ", because the site's feature level is below 10.");
     } else {
         (void)puts(RESTORE_ACLS_REPLACED ", because the site is new.");
     }

@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "kv/util/ascii.h"
+#include "kv/util/feature_level.h"
 #include "kv/util/units.h"
 #include "server/base/metrics.h"
 #include "server/config/config_builder.h"
@@ -97,6 +98,17 @@ static void build_role_warnings(const struct config_builder *builder)
         log_write(LOG_WARN, "agent",
                   "bootstrap_expect is even number: A cluster with an even number of servers does "
                   "not achieve optimum fault tolerance.");
+    }
+}
+
+static void build_level_warning(const struct config *config)
+{
+    if (config->feature_level_max < FEATURE_LEVEL_MIN) {
+        log_write(LOG_WARN, "agent",
+                  "feature_level_max = %u counts as %d: once this version leads, it raises the "
+                  "site to that level, and no release before 1.3.0 can run in it again; see "
+                  "docs/how-to/upgrade.md#a-site-at-level-8-or-9",
+                  config->feature_level_max, FEATURE_LEVEL_MIN);
     }
 }
 
@@ -406,6 +418,7 @@ void config_build(struct config_settings *settings, bool dev, struct config *con
     config_build_watches(&builder);
     if (settings->problems.size == 0) {
         build_role_warnings(&builder);
+        build_level_warning(builder.config);
         build_script_warnings(&builder);
     }
     config->services = json_incref(settings->services);

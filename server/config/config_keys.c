@@ -186,7 +186,7 @@ const struct config_key config_keys[] = {
     {"allow_early_failover", CONFIG_BOOL, CONFIG_HONOURED, FIELD(allow_early_failover),
      .initial = true},
     {"feature_level_max", CONFIG_INT, CONFIG_HONOURED, FIELD(feature_level_max),
-     .initial = UINT8_MAX, RANGE(FEATURE_LEVEL_MIN, UINT8_MAX)},
+     .initial = UINT8_MAX, RANGE(FEATURE_LEVEL_STORED_MIN, UINT8_MAX)},
     {"leave_ends_sessions", CONFIG_BOOL, CONFIG_HONOURED, FIELD(reloadable.leave_ends_sessions),
      .reloads = true},
     {"limits.kv_max_value_size", CONFIG_INT, CONFIG_HONOURED, FIELD(reloadable.kv_value_bytes_max),

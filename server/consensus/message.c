@@ -225,10 +225,8 @@ bool message_get_peer_status(struct slice payload, struct message_peer_status *p
     peer_status->choice = reader_u64(&reader);
     peer_status->intended_voters = reader_u8(&reader);
     peer_status->terminating = reader_u8(&reader) != 0;
-    struct reader optional = reader; /* Missing bytes are read as zero. */
-
-    peer_status->paused_ms = reader_u16(&optional);
-    peer_status->relieves = reader_u8(&optional) != 0;
+    peer_status->paused_ms = reader_u16(&reader);
+    peer_status->relieves = reader_u8(&reader) != 0;
     return !reader.failed && (flags & ~(PEER_STATUS_CATCHING_UP | PEER_STATUS_LED)) == 0;
 }
 

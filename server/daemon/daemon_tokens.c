@@ -6,8 +6,8 @@
  *     "NAME.saved.HASH": ""       the hash of the secret for which the marks were written
  *     "NAME.replaces.HASH": ""    the hash of the configured token at that time
  *
- * The marks have empty values, because 1.2.0 skips only those without an error. It keeps the marks
- * when it saves another secret, so the first one shows whether the second is still true. */
+ * Version 1.2.0 kept the marks when it saved another secret, and such files still exist. The first
+ * mark therefore shows whether the second is still true. */
 
 #include <limits.h>
 #include <string.h>

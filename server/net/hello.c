@@ -56,6 +56,14 @@ bool hello_fits(const struct link_identity *self, const struct link_identity *pe
                        peer->name, peer->datacenter, self->name, self->datacenter);
         return false;
     }
+    /* A peer that is known only from gossip has no level. */
+    if (peer->supported_level != 0 && peer->supported_level < FEATURE_LEVEL_MIN) {
+        (void)snprintf(reason, reason_bytes,
+                       "server %s is too old for server %s, which runs %s; upgrade all servers to "
+                       "1.3.0 first, see docs/how-to/upgrade.md#sites-older-than-130",
+                       peer->name, self->name, PROCONSUL_VERSION);
+        return false;
+    }
     if (peer->supported_level < self->required_level) {
         (void)snprintf(reason, reason_bytes,
                        "server %s is too old for the cluster of server %s, which has reached "

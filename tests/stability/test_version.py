@@ -5,7 +5,7 @@ import re
 import pytest
 
 from harness import BINARY, ROOT, run_program
-from harness.topics.releases import NEW_LEVEL, OLD_LEVEL
+from harness.topics.releases import NEW_LEVEL, STORED_LEVEL_MIN
 
 pytestmark = pytest.mark.default
 
@@ -24,7 +24,7 @@ def test_the_file_names_the_version_of_the_program(path, pattern):
     assert "v" + version in run_program([BINARY, "version"], check=True).stdout.split()
 
 
-@pytest.mark.parametrize("table, level", [("LOWEST", OLD_LEVEL), ("HIGHEST", NEW_LEVEL)])
+@pytest.mark.parametrize("table, level", [("LOWEST", STORED_LEVEL_MIN), ("HIGHEST", NEW_LEVEL)])
 def test_the_ansible_role_knows_the_feature_levels_of_this_version(table, level):
     """The role would otherwise install this version on a server whose data it refuses."""
     path = pathlib.Path(ROOT, "server/package/ansible/roles/proconsul/library/proconsul_version.py")

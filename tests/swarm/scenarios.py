@@ -286,8 +286,8 @@ async def write_flood(swarm, dice, agent, scratch):
 @listed(CLIENTS, 0.02)
 @alone
 async def restore_beside_lock(swarm, dice, agent, scratch):
-    """From feature level 10 on, a restore keeps a newer lock and a newer policy."""
-    if "trial" in swarm.variants or agent.site is not swarm.sites[0]:
+    """A restore keeps a newer lock and a newer policy."""
+    if agent.site is not swarm.sites[0]:
         return
     await swarm.call(agent, put("catalog/register", {"Node": "holder", "Address": "10.0.0.4"}))
     session = await swarm.call(agent, put("session/create", {"Node": "holder", "Checks": []}))

@@ -159,7 +159,7 @@ def build(swarm, stack):
     swarm.agents = [agent for site in swarm.sites for agent in site.servers + site.agents]
     swarm.addresses = {agent.name: agent.address for agent in swarm.agents}
     if "trial" in swarm.variants:
-        swarm.agents[0].extra["feature_level_max"] = swarm.dice.one(8, 9, 9)
+        swarm.agents[0].extra["feature_level_max"] = swarm.dice.one(9, 10, 10)  # 9 counts as 10.
     for agent in swarm.agents:
         configure(swarm, stack, agent)
 

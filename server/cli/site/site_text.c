@@ -34,9 +34,6 @@ static void put_servers(struct buffer *out, struct site *site, bool former, cons
 
 /* --- the agents --- */
 
-/* The dns_config section repeats the defaults, because a host may still run 1.2.0, which has
- * others. Without it, an upgrade of the program that generates the files would also change every
- * host's. */
 static void put_common(struct buffer *out, struct site *site)
 {
     buffer_printf(out,
@@ -59,14 +56,6 @@ static void put_common(struct buffer *out, struct site *site)
                   "acl {\n"
                   "  enabled        = true\n"
                   "  default_policy = \"deny\"\n"
-                  "}\n\n"
-                  "dns_config {\n"
-                  "  # Without this setting, PgBouncer 1.24 caches an empty response for an hour.\n"
-                  "  negative_ns = true\n"
-                  "  # Without this one, PgBouncer behind systemd-resolved misses a failover.\n"
-                  "  soa { use_query_name = true }\n"
-                  "  # Patroni's connect_address may be a host name.\n"
-                  "  resolve_host_names = true\n"
                   "}\n\n"
                   "telemetry {\n"
                   "  prometheus_retention_time = \"1m\"\n"

@@ -25,7 +25,6 @@
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/patroni/patroni_timing.h"
 #include "server/state/primary/primary_check.h"
-#include "server/state/tables/feature_level.h"
 
 /* How often the leader checks whether lock holders whose nodes have failed still renew their
  * sessions, and whether primary_follows_lock must be turned on or off. */
@@ -265,7 +264,7 @@ static void primary_find_overdue(struct consensus *consensus, struct store_txn *
     struct primary_scan scan;
     struct primary_tie tie;
 
-    if (now_ms < consensus->primary.overdue_next_ms || feature_level_get(txn) < FEATURE_LEVEL_1_3) {
+    if (now_ms < consensus->primary.overdue_next_ms) {
         return;
     }
     consensus->primary.overdue_searched_ms = now_ms;

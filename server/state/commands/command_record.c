@@ -98,7 +98,7 @@ void command_encode_session_create(struct buffer *out, const struct session *ses
 
 void command_encode_session_token(struct buffer *out, const struct uuid *id, struct slice accessor)
 {
-    encode_header_at(out, COMMAND_SESSION_TOKEN, FEATURE_LEVEL_MIN);
+    encode_header_at(out, COMMAND_SESSION_TOKEN, FEATURE_LEVEL_0_9);
     put_uuid(out, id);
     buffer_append_slice(out, accessor);
 }
@@ -216,7 +216,7 @@ void command_encode_readers(struct buffer *out, const struct readers_finding *fi
 
 void command_encode_dismiss(struct buffer *out, const struct claim_dismissal *dismissal)
 {
-    encode_header_at(out, COMMAND_DISMISS, FEATURE_LEVEL_MIN);
+    encode_header_at(out, COMMAND_DISMISS, FEATURE_LEVEL_0_9);
     buffer_put_string(out, dismissal->leader_key);
     buffer_put_string(out, dismissal->member);
 }
@@ -229,13 +229,13 @@ void command_encode_history_erase(struct buffer *out, struct slice key)
 
 void command_encode_primary_expire(struct buffer *out, uint64_t wall_ms)
 {
-    encode_header_at(out, COMMAND_PRIMARY_EXPIRE, FEATURE_LEVEL_MIN);
+    encode_header_at(out, COMMAND_PRIMARY_EXPIRE, FEATURE_LEVEL_0_9);
     buffer_put_u64(out, wall_ms);
 }
 
 void command_encode_early_record(struct buffer *out, const struct early_record *record)
 {
-    encode_header_at(out, COMMAND_EARLY_RECORD, FEATURE_LEVEL_MIN);
+    encode_header_at(out, COMMAND_EARLY_RECORD, FEATURE_LEVEL_0_9);
     early_record_encode(out, record);
 }
 
@@ -283,7 +283,7 @@ void command_encode_journaled(struct buffer *out, const struct journal_entry *or
 void command_encode_guarded(struct buffer *out, struct slice command, struct slice guard)
 {
     encode_header_at(out, COMMAND_GUARDED,
-                     feature_level_higher(FEATURE_LEVEL_MIN, command_feature_level(command)));
+                     feature_level_higher(FEATURE_LEVEL_0_9, command_feature_level(command)));
     buffer_put_string(out, command);
     buffer_append_slice(out, guard);
 }

@@ -98,7 +98,7 @@ enum feature_level restore_records_level(struct slice records)
 {
     struct reader chunk = reader_from(records);
     struct chunk_record record;
-    enum feature_level level = FEATURE_LEVEL_MIN;
+    enum feature_level level = FEATURE_LEVEL_0_9;
 
     while (chunk_next(&chunk, &record)) {
         if (!record.compact && record.rules->level_of != NULL) {

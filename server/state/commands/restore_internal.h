@@ -16,7 +16,7 @@ struct restore_table {
     enum store_table table;
     /* The fields of a catalog record. */
     const struct catalog_schema *schema;
-    /* Returns the level that a valid record needs, if that can be above FEATURE_LEVEL_MIN. */
+    /* Returns the level that a valid record needs, if that can be above FEATURE_LEVEL_0_9. */
     enum feature_level (*level_of)(struct slice value);
     /* The table that `derive` fills, and that is emptied first. STORE_META, which is 0, means
      * none. */

@@ -83,7 +83,7 @@ enum feature_level claim_record_level(struct slice value)
     (void)reader_u64(&it);
     (void)reader_string(&it);
     (void)reader_string(&it);
-    return !it.failed && it.at < it.end ? FEATURE_LEVEL_1_4 : FEATURE_LEVEL_MIN;
+    return !it.failed && it.at < it.end ? FEATURE_LEVEL_1_4 : FEATURE_LEVEL_0_9;
 }
 
 void claim_scan_begin(struct primary_scan *scan, struct store_txn *txn, enum claim_state state,

@@ -7,6 +7,7 @@ import os
 import pathlib
 import random
 import re
+import shutil
 
 import pytest
 
@@ -309,7 +310,7 @@ class Recovery:
     SECRETS = ["one", "two", "three"]
 
     def __init__(self, agent):
-        self.agent, self.binary = agent, agent.binary
+        self.agent = agent
 
     def write(self, secret, **more):
         self.agent.extra |= settings({"agent_recovery": secret}, **more)
@@ -323,9 +324,8 @@ class Recovery:
             self.agent, "/v1/agent/token/agent_recovery", MASTER, "PUT", {"Token": secret}
         )
 
-    def restart(self, binary=None):
+    def restart(self):
         self.agent.kill()
-        self.agent.binary = binary or self.binary
         self.agent.start()
         wait_for("the servers", lambda: status(self.agent, "/v1/agent/self", MASTER) == 200, 60)
         return self.in_effect()
@@ -362,15 +362,18 @@ def test_a_token_that_cannot_be_saved_takes_effect(one):
     assert token.set("one") == 200 and token.restart() == "one"
 
 
-@pytest.mark.deep
-def test_saved_tokens_keep_their_effect_across_an_upgrade_and_back(one):
-    earlier, token = releases.program_of("1.2.0"), Recovery(start_agent(one.site))
-    token.write("one", enable_token_persistence=True)
-    assert token.restart(earlier) == "one" and token.set("two") == 200
+def test_the_tokens_that_version_1_2_0_has_saved_keep_their_effect(one):
+    token = Recovery(start_agent(one.site))
 
-    # The file lies unused without the setting, and an upgrade does not change that.
+    def restart_with(name):
+        token.agent.kill()
+        fixture = releases.FIXTURES / "special-1.2.0" / name
+        shutil.copy(fixture, pathlib.Path(token.agent.data_dir, "acl-tokens.json"))
+        return token.restart()
+
+    # The file lay unused without the setting, and an upgrade does not change that.
     token.write("one")
-    assert [token.restart(earlier), token.restart()] == ["one", "one"]
+    assert restart_with("tokens-without-marks.json") == "one"
     assert "ignoring a token that an earlier program has left" in releases.recent_log(token.agent)
 
     # After one start with the setting, the agent no longer needs it.
@@ -379,15 +382,11 @@ def test_saved_tokens_keep_their_effect_across_an_upgrade_and_back(one):
     token.write("one")
     assert token.restart() == "two"
 
-    # The earlier program reads the file, and saves a token that is newer than the configured one.
+    # This token is newer than the configured one, although the marks describe an earlier secret.
     token.write("two", enable_token_persistence=True)
-    assert token.restart(earlier) == "two" and token.set("three") == 200
-    assert "ignoring a token" not in releases.recent_log(token.agent)
-    assert token.restart() == "three"
-
-    # A token that has lapsed does not return with the earlier program.
+    assert restart_with("tokens-with-outdated-marks.json") == "three"
     token.write("one", enable_token_persistence=True)
-    assert [token.restart(), token.restart(earlier)] == ["one", "one"]
+    assert token.restart() == "one"
 
 
 def test_the_log_quotes_no_query_parameter(one):

@@ -13,7 +13,6 @@ import pytest
 
 from harness import BINARY, Site, acl, wait_for
 from harness.topics import watchers
-from harness.topics.releases import program_of
 from harness.topics.watchers import Watcher, sent_bytes
 
 HEADER = "X-Proconsul-Delta"
@@ -248,40 +247,3 @@ def test_rebuilt_responses_wait_for_memory():
 
         with ThreadPoolExecutor(len(links)) as pool:
             assert all(flags >= n for n, flags in enumerate(pool.map(read_flags, links)))
-
-
-@pytest.mark.deep
-@pytest.mark.parametrize("old", ["server", "agent"])
-def test_a_program_of_1_2_0_takes_no_part(old):
-    earlier = program_of("1.2.0")
-    with Site(1, None, earlier if old == "server" else BINARY, acl=True) as site:
-        agent = site.add_agent()
-        agent.binary = earlier if old == "agent" else BINARY
-        agent.start()
-        site.settle()
-        with contextlib.closing(Crowd(site, [agent], 0)) as crowd:
-            crowd.run(10)
-
-
-@pytest.mark.deep
-def test_the_body_of_another_token_is_no_base():
-    """An agent of 1.2.0 passes the header on, so that a client can name any body."""
-    with Site(1, acl=True) as site:
-        server, agent = site.servers[0], site.add_agent()
-        agent.binary = program_of("1.2.0")
-        agent.start()
-        site.settle()
-        server.put("t/public", bytes(20_000))
-        server.put("t/secret", "1")
-        limited = acl.grant(server, 'key "t/public" { policy = "read" }')
-
-        def delta(token, base):
-            with contextlib.closing(Watcher(agent, "/v1/kv/t/?recurse&index=1", token)) as client:
-                client.headers[HEADER] = str(base)
-                client.get()
-                body_id, _, prefix, suffix = map(int, client.response.getheader(HEADER).split())
-                return body_id, prefix + suffix
-
-        everything, own = delta(None, 0)[0], delta(limited, 0)[0]
-        assert delta(limited, own)[1] > 20_000
-        assert delta(limited, everything) == (own, 0)

@@ -171,18 +171,18 @@ def test_a_site_is_founded_through_a_list_that_was_split_at_its_commas(count):
         wait_for("a leader", servers[0].leader)
 
 
-@pytest.mark.parametrize("upgraded", [False, pytest.param(True, marks=pytest.mark.deep)])
+@pytest.mark.parametrize("upgraded", [False, pytest.param(True, marks=pytest.mark.system)])
 def test_a_node_name_loses_its_blank_only_on_a_new_node(upgraded):
-    first = releases.program_of("1.2.0") if upgraded else BINARY
-    with Site(1, {"node_name": "db-1 "}, binary=first, settled=False) as site:
-        server = site.servers[0]
+    with Site(0, {"node_name": "db-1 ", "bootstrap_expect": 1}, namespaces=upgraded) as site:
+        server = site.add_server()
+        if upgraded:
+            releases.unpack("blank-in-node-name", site.dir)
         for _ in range(3):
+            server.start()
             wait_for("a leader", server.leader)
             name = server.get_json("/v1/agent/self")["Config"]["NodeName"]
             assert name == ("db-1 " if upgraded else "db-1")
             server.stop()
-            server.binary = BINARY
-            server.start()
         assert ("keeps its blanks" in server.log()) == upgraded
 
 

@@ -381,11 +381,3 @@ def test_the_journal_has_each_change_of_config_but_never_its_value():
         server.call("DELETE", "/v1/kv/service/o?recurse")
         query = "kind=config-deleted&prefix=service/o"
         wait_for("an entry for each cluster", lambda: len(journal(server, query)) == 2)
-
-
-def test_level_8_gets_no_entry_that_version_0_9_would_reject():
-    with Site(1, {"feature_level_max": 8}) as site:
-        server = site.servers[0]
-        primary, _ = healthy(server, "db")
-        primary.report("replica")
-        assert not journal(server, "kind=config") + journal(server, "kind=primary-demoted")

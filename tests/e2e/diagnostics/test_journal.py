@@ -282,7 +282,6 @@ def test_jumps_of_the_leaders_clock_are_recorded():
 
 
 @pytest.mark.parametrize("form", [[], ["-format=consul"]])
-@pytest.mark.parametrize("one", [{"feature_level_max": 9}], indirect=True, ids=["level-9"])
 def test_a_dry_run_of_a_restore_lists_the_locks_that_would_change_hands(one, tmp_path, form):
     path = str(tmp_path / "backup.snap")
     # This token cannot read keys or sessions.
@@ -296,14 +295,7 @@ def test_a_dry_run_of_a_restore_lists_the_locks_that_would_change_hands(one, tmp
     for session in old, gone:
         one.call("PUT", "/v1/session/destroy/" + session)
     new, added = hold(one, "moved", Name="pg2"), hold(one, "added")
-    done = one.cli("snapshot", "restore", backup, "-dry-run", path)
-    acls, _, *rows, _ = done.stdout[done.stdout.index("The snapshot's tokens") :].splitlines()
-    assert [" ".join(row.split()) for row in rows] == [
-        "added session on server-1 (%.8s) nobody" % added,
-        "moved pg2 on server-1 (%.8s) pg1 on server-1 (%.8s)" % (new, old),
-        "freed nobody pg\\x1b on server-1 (%.8s)" % gone,
-    ]
-    assert done.returncode == 0 and "replace the site's" in acls
+    assert "No lock would change" in one.cli("snapshot", "restore", backup, "-dry-run", path).stdout
     assert one.get_json("/v1/kv/moved")[0]["Session"] == new and not recorded(one, "kind=state")
     for arguments, error in [
         ([backup, __file__], "Error verifying snapshot"),
@@ -311,6 +303,17 @@ def test_a_dry_run_of_a_restore_lists_the_locks_that_would_change_hands(one, tmp
     ]:
         done = one.cli("snapshot", "restore", "-dry-run", *arguments)
         assert done.returncode == 1 and error in done.stderr and not done.stdout
+
+    # Only during a migration does a site that has sessions lose them in a restore.
+    assert one.call("PUT", "/v1/operator/takeover?cas=0&phase=standby") is True
+    done = one.cli("snapshot", "restore", "-dry-run", path)
+    acls, _, *rows, _ = done.stdout[done.stdout.index("The snapshot's tokens") :].splitlines()
+    assert [" ".join(row.split()) for row in rows] == [
+        "added session on server-1 (%.8s) nobody" % added,
+        "moved pg2 on server-1 (%.8s) pg1 on server-1 (%.8s)" % (new, old),
+        "freed nobody pg\\x1b on server-1 (%.8s)" % gone,
+    ]
+    assert done.returncode == 0 and "replace the site's" in acls
 
 
 def test_an_agent_reports_that_it_is_back_after_a_restart():

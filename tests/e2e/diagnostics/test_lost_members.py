@@ -116,8 +116,8 @@ def test_a_member_that_had_failed_before_it_stopped_counts_at_once(server):
 
 
 def test_a_stop_that_the_journal_lacks_gets_the_delay_too(server):
-    """A server of 1.2.0 records no stop, and no server does for a write without `acquire`. In a
-    rolling upgrade, this server has just restarted, and the idle member has not written since."""
+    """The journal records no stop for a write without `acquire`. This server has just restarted,
+    and the idle member has not written since."""
     stopped, failed = third_member(server, "stopped"), third_member(server, "failed")
     failed.report("replica", "start failed")
     server.stop()

@@ -367,15 +367,10 @@ def test_every_page_with_200_clusters():
 
 
 @pytest.mark.deep
-def test_servers_of_1_2_0_show_every_page_and_get_no_unchecked_change():
-    with Site(1, PATIENT | {"ui": True}, releases.program_of("1.2.0")) as site:
-        server = site.servers[0]
-        session = start_shop(server)
+@releases.each_release
+def test_the_servers_of_an_earlier_release_show_every_page(release):
+    with Site(1, PATIENT | {"ui": True}, release.program()) as site:
+        session = start_shop(site.servers[0])
         site.binary = BINARY
         with Browser(site.start_agent()) as page:
             sees_every_page(page, session)
-            page.visit("keys/service/shop/config")
-            page.sees("loop_wait", "textarea")
-            page.fill("textarea", "{}")
-            page.click("Save", "main button")
-            page.sees("Nothing was saved. Upgrade the servers")

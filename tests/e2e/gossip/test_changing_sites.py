@@ -6,7 +6,7 @@ import pathlib
 
 import pytest
 
-from harness import BINARY, Site, setting_up, wait_for
+from harness import Site, setting_up, wait_for
 from harness.patroni import require
 from harness.topics import releases
 from harness.topics.primary_name import Patroni
@@ -185,21 +185,16 @@ def test_a_removed_cluster_does_not_hold_its_agent():
 @pytest.mark.deep
 @pytest.mark.parametrize("early", [True, False], ids=["before_the_loss", "after_the_loss"])
 def test_an_upgraded_agent_knows_its_member(tmp_path, early):
-    with Site(1) as site:
-        server, agent = site.servers[0], site.start_agent()
-        agent.stop()
-        pathlib.Path(agent.data_dir, "serf", "local.snapshot").unlink()
-        releases.restart(agent, releases.program_of("1.2.0"))
-        initialize(agent, "shop")
-        start_member(agent)
+    """Version 1.2.0 has saved no list of the clusters whose members the agent serves."""
+    with Site(0, {"bootstrap_expect": 1}, namespaces=True) as site:
+        server, agent = site.add_server(), site.add_agent()
+        releases.unpack("agent-of-a-member", site.dir)
+        server.start()
+        server.store("started", "1")
         backup = back_up(server, tmp_path / "backup.snap")
-        wait_saved(agent, "# cluster")
-        agent.binary = BINARY
         if early:
-            releases.restart(agent, BINARY)
+            agent.start()
             wait_saved(agent, "# patroni: service/shop")
-        else:
-            agent.stop()
         empty(site)
         if not early:
             agent.start()

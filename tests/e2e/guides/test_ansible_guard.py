@@ -9,7 +9,7 @@ import pytest
 from harness import wait_for
 from harness.topics.ansible import CREATE, FILES_ONLY, SERVERS, ManagedSite, changed_hosts
 from harness.topics.guides import guide
-from harness.topics.releases import FORMER, NEW_LEVEL, OLD_LEVEL, former
+from harness.topics.releases import FORMER, NEW_LEVEL, STORED_LEVEL_MIN, former
 from harness.topics.site_files import tree
 
 pytestmark = pytest.mark.deep
@@ -90,7 +90,7 @@ def test_upgrade_a_site_of_the_former_release_and_go_back():
             assert not changed_hosts(site.play(FILES_ONLY))
 
             server, set_format = site.of("server")[-1], "echo %d >/var/lib/proconsul/format"
-            server.run(set_format % (OLD_LEVEL - 1))
+            server.run(set_format % (STORED_LEVEL_MIN - 1))
             assert "First deploy the release before it" in refusal(site, "")
             server.run(set_format % FORMER.level)
 

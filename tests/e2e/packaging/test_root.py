@@ -201,7 +201,7 @@ def test_the_check_of_a_version_neither_quotes_nor_parses_files_as_root(root):
         version["feature_level"]()
     module = mock.Mock()
     module.run_command.return_value = 0, "", ""
-    version["check_files"](module, mock.Mock(), "1.2.0")
+    version["check_files"](module, mock.Mock(), "1.3.0")
     assert module.run_command.call_args[0][0][:3] == ["runuser", "-u", "consul"]
 
 

@@ -14,9 +14,6 @@ import pytest
 from harness import BINARY, HTTP_PORT, PATIENT, Agent, Site, run_program, wait_for
 from harness.topics import shims
 from harness.topics.pauses import StandIn, paused, retrying
-from harness.topics.raft import leads
-from harness.topics.releases import program_of
-from harness.topics.replacement import make_leader
 
 HANDS_OVER = "transferring leadership because this server is paused again and again"
 
@@ -156,37 +153,14 @@ def test_a_stuttering_leader_hands_over_and_an_abandoned_lock_expires():
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("old_followers", [0, 2])
-def test_a_stuttering_leader_stays_unless_it_knows_a_better_server(old_followers):
-    """The followers are either starved alike, or run 1.2.0 and do not report their pauses."""
-    with Site(3, PATIENT, program_of("1.2.0") if old_followers else BINARY) as site:
-        leader = site.servers[0]
-        leader.stop()
-        leader.binary = BINARY
-        leader.start()
-        make_leader(leader)
+def test_a_stuttering_leader_stays_if_its_followers_are_starved_alike():
+    with Site(3, PATIENT) as site:
+        leader = site.wait_leader()
         session = leader.create_session(TTL="10s", Checks=[])
         for _ in range(20):
-            stutter(*site.servers[: 3 - old_followers])
+            stutter(*site.servers)
         assert site.wait_leader() is leader and HANDS_OVER not in leader.log()
         assert leader.request("PUT", "/v1/session/renew/" + session)[0] == 200
-        assert not any("malformed" in server.log() for server in site.servers)
-
-
-@pytest.mark.deep
-def test_a_stuttering_leader_hands_over_beside_a_follower_of_1_2_0():
-    with Site(3, PATIENT, program_of("1.2.0")) as site:
-        leader, successor, _ = site.servers
-        for server in (leader, successor):
-            server.stop()
-            server.binary = BINARY
-            server.start()
-            make_leader(server)
-        make_leader(leader)
-        session = successor.create_session(TTL="60s", Checks=[])
-        wait_for("the handover", lambda: stutter(leader) or leads(successor), 90)
-        assert HANDS_OVER in leader.log()
-        assert successor.request("PUT", "/v1/session/renew/" + session)[0] == 200
 
 
 def test_results_that_arrive_during_a_pause_fail_no_check(tmp_path):

@@ -115,7 +115,7 @@ def test_both_versions_can_change_a_site_directory_and_keep_its_secrets(release,
     run(release.program(), "site create %s %s" % (hosts, options))
     validate_hosts()
     created = passwords()
-    assert (created is None) == (release.version == "1.2.0")
+    assert created
     for number, binary in enumerate((BINARY, release.program(), BINARY), 2):
         before = secrets()
         run(binary, "site generate")

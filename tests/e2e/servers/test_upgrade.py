@@ -15,6 +15,8 @@ import pytest
 
 from harness import BINARY, SERVER_PORT, Site, wait_for
 from harness.acl import grant, status
+from harness.database import CREATE_TABLE
+from harness.patroni import PatroniCluster
 from harness.topics.patroni_api import Port
 from harness.topics.patroni_records import MemberRecords, clusters, healthy
 from harness.topics.raft import take_snapshot
@@ -22,6 +24,7 @@ from harness.topics.releases import (
     FORMER,
     NEW_LEVEL,
     OLD_LEVEL,
+    STORED_LEVEL_MIN,
     data_format,
     each_release,
     former,
@@ -38,6 +41,7 @@ pytestmark = pytest.mark.deep
 CALM = {"performance": {"raft_multiplier": 3, "rpc_hold_timeout": "25s"}}
 # Autopilot takes a server for unhealthy if the heartbeats are as rare as with CALM.
 AUTOPILOT = {"autopilot": {"cleanup_dead_servers": True, "server_stabilization_time": "1s"}}
+STARTED = "SELECT pg_postmaster_start_time()"
 SHORT_LOG = {
     "raft_snapshot_threshold": 20,
     "raft_snapshot_interval": "100ms",
@@ -234,46 +238,60 @@ def test_a_rolling_upgrade_with_leader_changes_in_each_mixed_state_loses_no_writ
 
 
 @each_release
-def test_the_level_rises_beside_an_earlier_release_when_its_trial_ends(release):
-    with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}, binary=release.program()) as cluster:
-        replaying, empty, old = cluster.servers
+def test_a_leader_of_this_version_raises_a_site_that_is_held_below_its_lowest_level(release):
+    """Until then, the upgraded servers follow the old rules. One of them replays the whole log."""
+    held = {**CALM, "feature_level_max": STORED_LEVEL_MIN}
+    with Site(3, held, binary=release.program()) as cluster:
+        old = cluster.wait_leader()
+        replaying, empty = cluster.others(old)
         write_history(old, "early")
         session = lock(old)
-        cluster.extra = CALM
-        restart(replaying, BINARY)
         empty.stop()
         erase(empty)
-        restart(empty, BINARY)
-        wait_held(cluster, "server server-3 has feature_level_max set", OLD_LEVEL)
-        wait_identical(cluster.servers)
+        for server in (empty, replaying):
+            restart(server, BINARY)
+            assert "feature_level_max = 8 counts as 10" in recent_log(server)
+            write_history(server, "after-" + server.name)
+            wait_identical(cluster.servers)
+            backup = old.request("GET", "/v1/snapshot")[2]
+            wait_for("a restore", lambda: server.request("PUT", "/v1/snapshot", backup)[0] == 200)
+            wait_identical(cluster.servers)
+        assert cluster.wait_leader() is old
+        assert {level(one) for one in cluster.servers} == {STORED_LEVEL_MIN}
 
-        restart(old, release.program())
-        wait_for("the rise", lambda: all(level(server) > OLD_LEVEL for server in cluster.servers))
-        write_history(replaying, "late")
+        wait_for("its leadership", lambda: hand_over_to(cluster, replaying))
+        wait_for("the rise", lambda: {data_format(one) for one in cluster.servers} == {OLD_LEVEL})
+        write_history(old, "late")
+        restart(replaying, release.program())
         wait_identical(cluster.servers)
         assert empty.get_json("/v1/kv/leader?stale")[0]["Session"] == session
 
 
-def test_a_site_that_is_held_at_the_lowest_level_has_equal_states_throughout_its_upgrade():
-    with Site(3, {**CALM, "feature_level_max": OLD_LEVEL}, binary=former()) as cluster:
-        first, *_, last = cluster.servers
-        write_history(first, "before")
-        for server in cluster.servers:
-            restart(server, BINARY)
-            write_history(server, "after-" + server.name)
-            wait_identical(cluster.servers)
-            backup = last.request("GET", "/v1/snapshot")[2]
-            wait_for("a restore", lambda: server.request("PUT", "/v1/snapshot", backup)[0] == 200)
-            wait_identical(cluster.servers)
-        restart(first, former())
-        wait_identical(cluster.servers)
-        assert {data_format(server) for server in cluster.servers} == {OLD_LEVEL}
+@pytest.mark.parametrize("held", [8, 9])
+def test_a_held_site_of_1_3_0_upgrades_and_goes_back_without_a_failover(held):
+    with Site(3, {**CALM, "feature_level_max": held}, program_of("1.3.0"), namespaces=True) as site:
+        cluster = PatroniCluster(site, [site.start_agent() for _ in range(2)], pgbouncer=False)
+        for member in cluster.members:
+            member.dcs_settings |= {"ttl": 30, "loop_wait": 2, "retry_timeout": 10}
+            member.start()
+        primary = wait_for("a healthy cluster", cluster.healthy, 180)
+        primary.sql(CREATE_TABLE)
+        assert {data_format(server) for server in site.servers} == {held}
 
-        cluster.extra = CALM
-        for server in cluster.servers:
-            restart(server, BINARY)
-        wait_raised(cluster.servers)
-        wait_identical(cluster.servers)
+        def tenure():
+            """Changes if the lock moves, or if PostgreSQL restarts for a demotion."""
+            (key,) = site.servers[0].get_json("/v1/kv/service/patroni/leader")
+            return key["Session"], key["CreateIndex"], primary.sql(STARTED)
+
+        before = tenure()
+        for binary in (BINARY, program_of("1.3.0")):
+            leader = site.wait_leader()
+            for agent in [*site.others(leader), leader, *site.agents]:
+                restart(agent, binary)
+            wait_for("level 10", lambda: {data_format(one) for one in site.servers} == {10})
+            assert wait_for("a healthy cluster", cluster.healthy, 60) is primary
+            assert tenure() == before
+            wait_identical(site.servers)
 
 
 def test_all_writes_are_accepted_while_a_server_is_down():
@@ -301,7 +319,7 @@ def has_former_primary(server, scope):
     return bool(clusters(server)["service/%s/leader" % scope]["FormerPrimaries"])
 
 
-@pytest.mark.parametrize("first_level", [OLD_LEVEL, FORMER.level])
+@pytest.mark.parametrize("first_level", [STORED_LEVEL_MIN, FORMER.level])
 def test_all_servers_are_upgraded_at_once_and_an_earlier_backup_restores(first_level):
     with Site(3, {**CALM, "feature_level_max": first_level}, binary=former()) as cluster:
         one = cluster.servers[0]

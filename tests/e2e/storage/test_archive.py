@@ -316,13 +316,11 @@ def test_a_restore_is_interrupted_while_several_chunks_are_in_flight(fault):
 
 
 @pytest.mark.system
-@pytest.mark.parametrize(
-    "level, phase, survives", [(9, "standby", True), (8, "standby", False), (9, "switched", False)]
-)
-def test_only_a_migration_that_has_begun_cancels_a_restore(level, phase, survives):
+@pytest.mark.parametrize("phase, survives", [("standby", True), ("switched", False)])
+def test_only_a_migration_that_has_begun_cancels_a_restore(phase, survives):
     """A server enters the standby by itself if a restored catalog leads it to a Consul server. That
     can happen during the next restore."""
-    with Site(1, {**PATIENT, "feature_level_max": level}) as cluster:
+    with Site(1, PATIENT) as cluster:
         server = cluster.servers[0]
         for number in range(40):
             server.store("k/%d" % number, bytes([number]) * 300_000)

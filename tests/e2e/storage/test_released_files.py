@@ -7,14 +7,13 @@ import time
 
 import pytest
 
-from harness import ROOT, Site, wait_for
+from harness import Site, wait_for
 from harness.topics import shims
 from harness.topics.patroni_records import clusters, wait_ties
-from harness.topics.releases import NEW_LEVEL, RELEASES, data_format
+from harness.topics.releases import FIXTURES, NEW_LEVEL, RELEASES, data_format
 
 pytestmark = pytest.mark.default
 
-FIXTURES = pathlib.Path(ROOT, "tests", "stability", "fixtures")
 ADVICE = "%s differs from the release. Keep the old format; see docs/internals/feature-level.md"
 INDEXES = ("CreateIndex", "ModifyIndex", "RaftIndex")
 

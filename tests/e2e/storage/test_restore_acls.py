@@ -80,21 +80,8 @@ def test_a_rebuilt_site_needs_the_option_only_after_a_wrong_backup(server):
     assert restore(server, "-replace-acls") == REPLACED and known(server, second)
 
 
-def test_the_backups_tokens_apply_below_feature_level_10():
-    with Site(1, {"feature_level_max": 9}, acl=True) as site:
-        server = site.servers[0]
-        server.cli("snapshot", "save", "backup.snap", check=True)
-        newer = plain_token(server)
-        assert (
-            "level is below 10"
-            in server.cli("snapshot", "restore", "-dry-run", "backup.snap").stdout
-        )
-        assert restore(server) == REPLACED and not known(server, newer)
-
-
-@pytest.mark.parametrize("level", [9, 10])
-def test_a_deleted_initial_management_token_never_returns(level):
-    with Site(1, {"feature_level_max": level}, acl=True) as site:
+def test_a_deleted_initial_management_token_never_returns():
+    with Site(1, acl=True) as site:
         server = site.servers[0]
         manager = management_token(server)
         server.cli("snapshot", "save", "backup.snap", check=True)

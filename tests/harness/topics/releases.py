@@ -27,6 +27,8 @@ def read_level(name: str) -> int:
 
 
 OLD_LEVEL, NEW_LEVEL = read_level("FEATURE_LEVEL_MIN"), read_level("FEATURE_LEVEL_MAX")
+STORED_LEVEL_MIN = read_level("FEATURE_LEVEL_STORED_MIN")
+FIXTURES = pathlib.Path(ROOT, "tests", "stability", "fixtures")
 
 
 class Release(NamedTuple):
@@ -101,6 +103,12 @@ def program_of(version: str) -> str:
 def former() -> str:
     """Returns the path of FORMER's program, for the tests in which the level rises."""
     return FORMER.program()
+
+
+def unpack(name: str, directory: str) -> None:
+    """Extracts the data directories of an archive in fixtures/special-1.2.0."""
+    archive = FIXTURES / "special-1.2.0" / (name + ".tar.gz")
+    subprocess.run(["tar", "--no-same-owner", "-xf", archive], cwd=directory, check=True)
 
 
 def data_format(server: Agent) -> int:

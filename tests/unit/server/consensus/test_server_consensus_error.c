@@ -23,7 +23,7 @@ static void each_error_is_recognised_by_its_text(void **state)
     }
 }
 
-/* A server of version 1.2.0 would take any other text for a refusal. Never change a row. */
+/* A server of version 1.3.0 would take any other text for a refusal. Never change a row. */
 static void each_error_keeps_its_text(void **state)
 {
     static const struct {

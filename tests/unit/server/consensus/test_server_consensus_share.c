@@ -10,7 +10,7 @@
 
 enum { FLOODER = 1, PATRONI = 2, WRITES_MAX = 30000, TREE_KEYS = 2048 };
 
-/* A follower of version 1.2.0 forwards the writes of its clients as if they were its own. */
+/* The sender of a server's own writes, which a follower forwards without a limit. */
 enum { UNLIMITED = 0 };
 
 struct write {
@@ -127,7 +127,7 @@ static void a_flood_puts_little_work_ahead_of_another_sender(void **state)
     } rows[] = {
         {"cheap writes", FLOODER, false, WRITES_MAX, 7000},
         {"costly writes", FLOODER, true, 150, 25},
-        {"costly writes through old followers", UNLIMITED, true, 150, 25},
+        {"costly writes of the followers", UNLIMITED, true, 150, 25},
     };
     struct cluster *cluster = cluster_with_tree(NULL);
     unsigned late_rounds[ARRAY_COUNT(rows)] = {0};

@@ -263,7 +263,7 @@ static void writes_say_whether_they_were_refused_or_failed(void **state)
         send_request(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out), 500);
     fixture->consensus.failure = CONSENSUS_OK;
 
-    fixture->consensus.level = FEATURE_LEVEL_MIN;
+    fixture->consensus.level = FEATURE_LEVEL_STORED_MIN;
     command.data[0] = FEATURE_LEVEL_MAX;
     assert_int_equal(
         send_request(fixture, "PUT", "/v1/internal/catalog", buffer_slice(&command), &out), 409);

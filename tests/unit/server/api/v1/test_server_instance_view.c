@@ -486,7 +486,7 @@ static void a_reader_skips_only_what_cannot_affect_a_name(void **state)
     }
 }
 
-/* An agent of version 1.2.0 reads these bytes. */
+/* An agent of version 1.3.0 reads these bytes. */
 static void the_list_of_a_nodes_ties_keeps_its_bytes(void **state)
 {
     (void)state;

@@ -1,5 +1,5 @@
 /* Pins the bytes that a server sends to a DNS mirror, and those of the mirror's requests. They are
- * the bytes of version 1.2.0, whose agents work with this version's servers. Never change them. */
+ * the bytes of version 1.3.0, whose agents work with this version's servers. Never change them. */
 
 #include "kv/catalog/query_result.h"
 #include "kv/util/macros.h"

@@ -65,6 +65,20 @@ static void a_hello_is_refused_only_if_both_ids_are_set_and_differ(void **state)
     assert_false(hello_fits(&self, &peer, reason, sizeof(reason)));
 }
 
+/* The leader would raise the level beyond such a server, which might be part of the majority. */
+static void a_hello_from_before_the_oldest_release_is_refused_at_any_level(void **state)
+{
+    struct link_identity peer = speaker;
+    char reason[512] = "";
+
+    (void)state;
+    peer.supported_level = FEATURE_LEVEL_MIN;
+    assert_true(hello_fits(&speaker, &peer, reason, sizeof(reason)));
+    peer.supported_level--;
+    assert_false(hello_fits(&speaker, &peer, reason, sizeof(reason)));
+    assert_non_null(strstr(reason, "upgrade all servers to 1.3.0 first"));
+}
+
 /* --- running servers --- */
 
 static const struct uuid *cluster_id_of(const struct cluster *cluster, int which)
@@ -218,6 +232,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_hello_has_the_cluster_id_and_the_supported_feature_level),
+        cmocka_unit_test(a_hello_from_before_the_oldest_release_is_refused_at_any_level),
         cmocka_unit_test(a_hello_is_refused_only_if_both_ids_are_set_and_differ),
         cmocka_unit_test(the_id_survives_restarts_and_a_lost_state),
 

@@ -391,7 +391,7 @@ static void a_command_with_facts_can_be_journaled(void **state)
     encode(&command, &web_on_a);
     assert_int_equal(authorize(site, site->tenant, &command), 0);
     command_encode_journaled(&journaled, &(struct journal_entry){0}, buffer_slice(&command));
-    assert_int_equal(command_feature_level(buffer_slice(&journaled)), FEATURE_LEVEL_MIN);
+    assert_int_equal(command_feature_level(buffer_slice(&journaled)), FEATURE_LEVEL_0_9);
     assert_int_equal(command_type_of(command_unwrap(buffer_slice(&journaled))), COMMAND_REGISTER);
     assert_int_equal(apply(site, &journaled), COMMAND_DONE);
     command.size--;

@@ -44,7 +44,7 @@ static void compare_outcomes(const char *directory, struct replay *replay, struc
                      directory, replay->level, replay->index, replay->command.type,
                      (int)replay->source.size, replay->source.data);
         }
-        if (replay->changed_state && replay->level >= FEATURE_LEVEL_MIN) {
+        if (replay->changed_state && replay->level >= FEATURE_LEVEL_STORED_MIN) {
             note_effect(&replay->command);
         }
     }

@@ -506,7 +506,7 @@ static void compact_chunks_stage_the_same_records(void **state)
                          checksum_when_staged(buffer_slice(&full)));
     }
     assert_true(compact.size < full.size);
-    assert_int_equal(restore_records_level(buffer_slice(&compact)), FEATURE_LEVEL_MIN);
+    assert_int_equal(restore_records_level(buffer_slice(&compact)), FEATURE_LEVEL_0_9);
     assert_false(restore_records_valid(slice_from(compact.data, compact.size - 1)));
     compact.data[sizeof(uint32_t)] = 5; /* The first entry was created after its last change. */
     assert_false(restore_records_valid(buffer_slice(&compact)));

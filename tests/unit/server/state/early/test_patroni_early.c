@@ -141,7 +141,7 @@ static struct early_end run_arm(struct run *run)
 
 static void encode_end(struct buffer *out, const struct early_end *end)
 {
-    buffer_put_u8(out, FEATURE_LEVEL_MIN);
+    buffer_put_u8(out, FEATURE_LEVEL_0_9);
     buffer_put_u8(out, COMMAND_EARLY_END);
     buffer_put_u64(out, 0);
     buffer_put_string(out, end->leader_key);

@@ -10,8 +10,8 @@ from ansible.module_utils.basic import AnsibleModule
 from ansible.module_utils.proconsul import CONFIG_DIR
 
 # The feature levels that each release supports. A site cannot go back to a release before these.
-LOWEST_LEVELS = {"1.2": 8, "1.3": 8, "1.4": 8}
-HIGHEST_LEVELS = {"1.2": 9, "1.3": 10, "1.4": 11}
+LOWEST_LEVELS = {"1.3": 8, "1.4": 8}
+HIGHEST_LEVELS = {"1.3": 10, "1.4": 11}
 
 
 def feature_level():

@@ -35,8 +35,11 @@ static bool leader_reports_the_obstacle(struct cluster *cluster)
     }
     struct consensus *consensus = cluster->servers[leader].consensus;
 
+    if (strstr(consensus->feature_level.logged, expected_obstacle) == NULL) {
+        return false;
+    }
     assert_int_equal(consensus_feature_level(consensus), FEATURE_LEVEL_MIN);
-    return strstr(consensus->feature_level.logged, expected_obstacle) != NULL;
+    return true;
 }
 
 static void expect_obstacle(struct cluster *cluster, const char *text)

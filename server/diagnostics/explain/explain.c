@@ -287,6 +287,29 @@ static void explain_add(struct explain *explain, struct journal_entry *entry)
     }
 }
 
+/* Takes the next entry of the scan. Returns false if no later one can matter. */
+static bool explain_see(struct explain *explain, struct journal_entry *entry)
+{
+    explain->after = entry->id;
+    if (explain_is_late(explain, entry)) {
+        return ++explain->late < LATE_ENTRIES_MAX;
+    }
+    explain_add(explain, entry);
+    return store_require_memory(explain->txn, !explain->clues.failed);
+}
+
+static void explain_collect_indexed(struct explain *explain)
+{
+    struct explain_selection selection;
+    struct journal_entry entry;
+
+    explain_select(&selection, &explain->question);
+    /* Any entry shows when the journal begins. */
+    while (explain_selection_next(&selection, explain->begins_ms == 0, &entry) &&
+           explain_see(explain, &entry)) {
+    }
+}
+
 /* Scans up to STEP_ENTRIES more journal entries. Returns true when the scan is complete. */
 static bool explain_collect(struct explain *explain)
 {
@@ -294,17 +317,16 @@ static bool explain_collect(struct explain *explain)
     struct journal_entry entry;
     int count = 0;
 
+    if (explain->question.index != NULL) {
+        explain_collect_indexed(explain);
+        return true;
+    }
     journal_scan_begin(&scan, explain->txn, explain->after, question_from_ms(&explain->question));
-    for (; count < STEP_ENTRIES && journal_scan_next(&scan, &entry); count++) {
-        explain->after = entry.id;
-        if (!explain_is_late(explain, &entry)) {
-            explain_add(explain, &entry);
-        } else if (++explain->late >= LATE_ENTRIES_MAX) {
-            break;
-        }
+    while (count < STEP_ENTRIES && journal_scan_next(&scan, &entry) &&
+           explain_see(explain, &entry)) {
+        count++;
     }
     journal_scan_end(&scan);
-    store_require_memory(explain->txn, !explain->clues.failed);
     return count < STEP_ENTRIES;
 }
 

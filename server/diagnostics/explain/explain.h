@@ -29,7 +29,14 @@ struct explain_question {
      * until shortly after the entry `last_id`, which is the same one or a later one. */
     uint64_t only_id, last_id;
     bool of_cluster; /* `name` is the leader key of a Patroni cluster. */
+    /* NULL, or the result of explain_index_read, which is then read instead of the journal. That
+     * needs of_cluster, and an only_id that ends the lock or restarts its holder. */
+    const struct buffer *index;
 };
+
+/* Appends an index of the journal since `from_ms` to the empty buffer `index`, which the caller
+ * frees. It is valid until the read transaction ends. */
+void explain_index_read(struct buffer *index, struct store_txn *txn, uint64_t from_ms);
 
 /* Starts an explanation. Copies `question`, but borrows its name and caller, which must outlive the
  * result. Returns an object to free with explain_free(), or NULL if out of memory. */

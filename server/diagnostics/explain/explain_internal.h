@@ -41,6 +41,22 @@ struct clue {
     bool of_name;    /* It begins or ends a period in which DNS did not name the lock's holder. */
 };
 
+enum { EXPLAIN_NODE_HASHES = 8192 };
+
+/* An iterator over the entries of an index that can explain a change of one cluster's lock. These
+ * are about the whole site, or about a node that has an entry with the cluster's leader key. */
+struct explain_selection {
+    const struct explain_row *rows;
+    size_t next, count;
+    uint64_t from_ms;
+    bool nodes[EXPLAIN_NODE_HASHES];
+};
+/* Begins the iteration over question->index, which it borrows. */
+void explain_select(struct explain_selection *selection, const struct explain_question *question);
+/* Reads the next entry, or with `any` the next one of the index. Returns false at the end. */
+bool explain_selection_next(struct explain_selection *selection, bool any,
+                            struct journal_entry *out);
+
 /* What a clue shows about a member of the cluster. */
 enum sign_kind {
     SIGN_NONE,

@@ -15,7 +15,7 @@ enum {
     UPDATE_ENTRIES = 32768,
     /* Patroni rides out a shorter outage of the servers, so it is not a cluster's last outage. */
     SERVERS_OUTAGE_S_MIN = 7,
-    UPDATE_MS = 10, /* An update begins no further explanation after this time. */
+    UPDATE_MS = 10, /* The explanations of one update begin within this time. */
     /* A cluster without keys keeps its record for this long after its lock has ended. */
     REMOVED_KEPT_MS = 15 * 60 * 1000,
     FORGET_INTERVAL_MS = 60 * 1000,
@@ -334,18 +334,27 @@ static void history_read(struct history *history, struct store_txn *txn)
     journal_scan_end(&scan);
 }
 
-/* Sets the record's LastChange. Returns true if later entries can no longer affect it. */
-static bool history_describe(struct store_txn *txn, struct slice key, json_t *record)
+/* Returns the time of the first entry that can matter for the record's last change. */
+static uint64_t record_since_ms(const json_t *record)
 {
     const uint64_t began_ms = json_get_u64(record, "Began");
     const uint64_t changed_ms = json_get_u64(record, "Changed");
     const uint64_t first_ms = changed_ms != 0 && changed_ms < began_ms ? changed_ms : began_ms;
+
+    return duration_since_ms(EXPLAIN_BEFORE_MS, first_ms);
+}
+
+/* Sets the record's LastChange. Returns true if later entries can no longer affect it. */
+static bool history_describe(struct store_txn *txn, const struct buffer *index, struct slice key,
+                             json_t *record)
+{
+    const uint64_t changed_ms = json_get_u64(record, "Changed");
     const struct explain_question question = {.target = JOURNAL_KEY,
                                               .name = key,
                                               .caller = &anyone,
                                               .of_cluster = true,
-                                              .since_ms =
-                                                  duration_since_ms(EXPLAIN_BEFORE_MS, first_ms),
+                                              .index = index,
+                                              .since_ms = record_since_ms(record),
                                               .now_ms = wall_now_ms(),
                                               .only_id = json_get_u64(record, "ChangeID"),
                                               .last_id = json_get_u64(record, "LastID")};
@@ -369,6 +378,42 @@ static bool history_describe(struct store_txn *txn, struct slice key, json_t *re
     /* A change from the future would otherwise stay pending until its time has come. */
     return published || question.now_ms > changed_ms + EXPLAIN_AFTER_MS ||
            changed_ms > question.now_ms + EXPLAIN_AFTER_MS;
+}
+
+/* Describes the pending records from one pass over the journal. */
+static void history_describe_pending(struct history *history, struct store_txn *txn)
+{
+    const size_t count = json_object_size(history->pending);
+    char key[JOURNAL_TEXT_BYTES_MAX + 1];
+    struct buffer index = {0};
+    uint64_t since_ms = UINT64_MAX;
+
+    if (count == 0) {
+        return;
+    }
+    for (void *it = json_object_iter(history->pending); it != NULL;
+         it = json_object_iter_next(history->pending, it)) {
+        since_ms =
+            min_u64(since_ms,
+                    record_since_ms(json_object_get(history->clusters, json_object_iter_key(it))));
+    }
+    explain_index_read(&index, txn, since_ms);
+    const uint64_t begun_ms = wall_now_ms();
+
+    /* A record that stays pending moves to the end, so that it does not hold up the others. */
+    for (size_t i = 0;
+         i < count && store_ok(txn) && (i == 0 || wall_now_ms() - begun_ms < UPDATE_MS); i++) {
+        (void)snprintf(key, sizeof(key), "%s",
+                       json_object_iter_key(json_object_iter(history->pending)));
+        json_t *record = json_object_get(history->clusters, key);
+
+        (void)json_object_del(history->pending, key);
+        if (!history_describe(txn, &index, slice_from_text(key), record)) {
+            (void)json_object_set_nocheck(history->pending, key, record);
+        }
+    }
+    history->version += count;
+    buffer_deinit(&index);
 }
 
 /* Returns true if no key of the cluster is left. Its configuration outlasts any outage. */
@@ -400,8 +445,7 @@ static void history_forget_removed(struct history *history, struct store_txn *tx
 
 int history_update(struct history *history, struct store *store)
 {
-    const uint64_t begun_ms = wall_now_ms();
-    char key[JOURNAL_TEXT_BYTES_MAX + 1];
+    const uint64_t now_ms = wall_now_ms();
     struct store_txn txn;
 
     store_read_begin(store, &txn);
@@ -410,28 +454,14 @@ int history_update(struct history *history, struct store *store)
         history->pending = json_object();
     }
     history_read(history, &txn);
-    if (history->forget_interval != begun_ms / FORGET_INTERVAL_MS) {
-        history_forget_removed(history, &txn, begun_ms);
+    if (history->forget_interval != now_ms / FORGET_INTERVAL_MS) {
+        history_forget_removed(history, &txn, now_ms);
     }
     if (!store_ok(&txn)) {
         return store_read_end(&txn);
     }
-    history->forget_interval = begun_ms / FORGET_INTERVAL_MS;
-    const size_t count = json_object_size(history->pending);
-
-    /* A record that stays pending moves to the end, so that it does not hold up the others. */
-    for (size_t i = 0;
-         i < count && store_ok(&txn) && (i == 0 || wall_now_ms() - begun_ms < UPDATE_MS); i++) {
-        (void)snprintf(key, sizeof(key), "%s",
-                       json_object_iter_key(json_object_iter(history->pending)));
-        json_t *record = json_object_get(history->clusters, key);
-
-        (void)json_object_del(history->pending, key);
-        if (!history_describe(&txn, slice_from_text(key), record)) {
-            (void)json_object_set_nocheck(history->pending, key, record);
-        }
-    }
-    history->version += count;
+    history->forget_interval = now_ms / FORGET_INTERVAL_MS;
+    history_describe_pending(history, &txn);
     return store_read_end(&txn);
 }
 

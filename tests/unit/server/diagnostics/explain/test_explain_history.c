@@ -8,6 +8,7 @@
 #include "server/diagnostics/explain/explain.h"
 #include "server/diagnostics/explain/history.h"
 #include "server/state/tables/journal.h"
+#include "tests/unit/support/dice.h"
 #include "tests/unit/support/unit.h"
 
 static const struct {
@@ -508,8 +509,8 @@ static void expect_last_change(struct history *history, struct store *store, con
 static void the_history_is_that_of_the_primary_and_not_of_its_lock(void **state)
 {
     (void)state;
-    for (unsigned seed = 1; seed <= 100; seed++) {
-        struct story story = {.seed = seed, .ttl_s = 10, .now_ms = wall_now_ms() - 24 * HOUR_MS};
+    for (unsigned number = 1; number <= 100; number++) {
+        struct story story = {.seed = number, .ttl_s = 10, .now_ms = wall_now_ms() - 24 * HOUR_MS};
         struct buffer kinds = {0};
         const char *last = "";
 
@@ -541,11 +542,135 @@ static void the_history_is_that_of_the_primary_and_not_of_its_lock(void **state)
     }
 }
 
+/* --- many clusters at once --- */
+
+enum { RANDOM_CLUSTERS = 6, RANDOM_NODES = 4 * RANDOM_CLUSTERS, RANDOM_ENTRIES = 400 };
+
+/* Appends an entry of any kind. Neighboring clusters share a node. */
+static void append_random(struct store_txn *txn, uint64_t time_ms)
+{
+    static const char *const statuses[] = {"", "passing", "critical", "running", "stopped"};
+    static const char *const details[] = {"", "primary", "replica", "restarted", "server"};
+    const size_t cluster = below(RANDOM_CLUSTERS);
+    struct journal_entry entry = {
+        .kind = (enum journal_kind)(below(3) == 0 ? JOURNAL_LOCK_ACQUIRED + below(3)
+                                                  : 1 + below(JOURNAL_KINDS - 1)),
+        .cause = (enum journal_cause)below(JOURNAL_CAUSES),
+        .index = 1,
+        .time_ms = below(50) == 0 ? time_ms - 60 * 1000 : time_ms,
+        .since_ms = below(4) == 0 ? 0 : time_ms - below(30 * 1000),
+        .text = {[JOURNAL_STATUS] = text(statuses[below(ARRAY_COUNT(statuses))]),
+                 [JOURNAL_DETAIL] = text(details[below(ARRAY_COUNT(details))])}};
+    const bool of_lock =
+        entry.kind >= JOURNAL_SESSION_CREATED && entry.kind <= JOURNAL_LOCK_REFUSED;
+    const bool has_key = of_lock || (!journal_is_of_cluster(entry.kind) && below(2) == 0);
+    const size_t number = has_key || below(2) == 0 ? 2 * cluster + below(3) : below(RANDOM_NODES);
+    char scope[32], node[32], key[64], session[64];
+
+    (void)snprintf(scope, sizeof(scope), "pg%zu", cluster);
+    (void)snprintf(node, sizeof(node), below(8) == 0 ? "N%zu" : "n%zu", number);
+    (void)snprintf(key, sizeof(key), "service/%s/leader", scope);
+    (void)snprintf(session, sizeof(session), "%s-n%zu", scope, number);
+    entry.text[JOURNAL_NODE] = text(node);
+    entry.text[JOURNAL_KEY] = text(has_key ? key : NULL);
+    if (of_lock) {
+        entry.text[JOURNAL_SESSION] = entry.text[JOURNAL_SESSION_NAME] = text(session);
+        entry.text[JOURNAL_TTL] = text("10s");
+    } else if (below(2) == 0) {
+        entry.text[JOURNAL_SERVICE] = entry.text[JOURNAL_CHECK] = text(scope);
+    }
+    journal_append(txn, &entry);
+}
+
+/* Returns the owned Incident of the entry question->only_id, or NULL. */
+static json_t *incident_of(struct store_txn *txn, const struct explain_question *question)
+{
+    struct explain *explain = explain_begin(question);
+    struct buffer json = {0};
+
+    while (!explain_step(explain, txn, &json, &(uint64_t){0})) {
+    }
+    json_t *response = json_loadb(json.data, json.size, JSON_ALLOW_NUL, NULL);
+    json_t *event = json_array_get(json_object_get(response, "Events"), 0);
+    json_t *incident = json_incref(json_object_get(event, "Incident"));
+
+    assert_non_null(response);
+    json_decref(response);
+    buffer_deinit(&json);
+    explain_free(explain);
+    return incident;
+}
+
+/* Compares the incident of each end of a lock with and without the index. Returns their number. */
+static size_t compare_incidents(struct store_txn *txn, const struct buffer *index)
+{
+    struct explain_question question = {.target = JOURNAL_KEY,
+                                        .caller = &(struct caller){.unrestricted = true},
+                                        .of_cluster = true,
+                                        .now_ms = wall_now_ms()};
+    struct journal_scan scan;
+    struct journal_entry entry;
+    size_t count = 0;
+
+    journal_scan_begin(&scan, txn, 0, 0);
+    while (journal_scan_next(&scan, &entry)) {
+        if (entry.kind != JOURNAL_LOCK_RELEASED && entry.kind != JOURNAL_LOCK_LOST) {
+            continue;
+        }
+        question.name = entry.text[JOURNAL_KEY];
+        question.since_ms = entry.time_ms - below(10 * 60 * 1000);
+        question.only_id = question.last_id = entry.id;
+        question.index = NULL;
+        json_t *expected = incident_of(txn, &question);
+
+        question.index = index;
+        json_t *actual = incident_of(txn, &question);
+
+        if (actual != expected && !json_equal(actual, expected)) {
+            fail_msg("%s instead of %s", json_dumps(actual, 0), json_dumps(expected, 0));
+        }
+        count += actual != NULL;
+        json_decref(actual);
+        json_decref(expected);
+    }
+    journal_scan_end(&scan);
+    return count;
+}
+
+static void the_index_changes_no_incident(void **state)
+{
+    size_t count = 0;
+
+    (void)state;
+    seed_from_environment();
+    for (int round = 0; round < 10; round++) {
+        uint64_t time_ms = wall_now_ms() - 24 * HOUR_MS;
+        struct buffer index = {0};
+        struct fixture fixture;
+
+        fixture_open(&fixture);
+        fixture_begin(&fixture);
+        for (int i = 0; i < RANDOM_ENTRIES; i++) {
+            time_ms += below(round % 2 == 0 ? 1000 : 10 * 1000);
+            append_random(&fixture.txn, time_ms);
+        }
+        fixture_commit(&fixture);
+        store_read_begin(fixture.store, &fixture.txn);
+        explain_index_read(&index, &fixture.txn, 0);
+        count += compare_incidents(&fixture.txn, &index);
+        assert_int_equal(store_read_end(&fixture.txn), STORE_OK);
+        buffer_deinit(&index);
+        fixture_close(&fixture);
+    }
+    assert_true(count > 500);
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_history_is_that_of_the_primary_and_not_of_its_lock),
         cmocka_unit_test(a_removed_cluster_is_forgotten),
+        cmocka_unit_test(the_index_changes_no_incident),
         cmocka_unit_test(the_last_change_follows_restarts_and_the_return_of_the_name),
         cmocka_unit_test(a_wrong_time_does_not_change_the_description_of_a_failover),
         cmocka_unit_test(a_jump_of_the_clock_gives_the_right_length_or_none),

@@ -301,6 +301,24 @@ static void history_follow(struct store_txn *txn, struct slice key,
     key_history_trim(txn);
 }
 
+/* Returns the size of the key's deepest directory below which a history exists, including its
+ * slash, or 0. Most deleted keys are far from any cluster, and need only one lookup. */
+static size_t directory_with_history(struct store_txn *txn, struct slice key)
+{
+    size_t found = 0;
+
+    for (size_t size = 1; size <= min_u64(key.size, PRIMARY_KEY_BYTES_MAX); size++) {
+        if (key.data[size - 1] != '/') {
+            continue;
+        }
+        if (!store_has_prefix(txn, STORE_KEY_HISTORY, slice_from(key.data, size))) {
+            break;
+        }
+        found = size;
+    }
+    return found;
+}
+
 /* Erases the histories of the directories of a deleted key that have no keys left. */
 static void erase_removed(struct store_txn *txn, struct slice key)
 {
@@ -309,7 +327,7 @@ static void erase_removed(struct store_txn *txn, struct slice key)
     if (!store_has(txn, STORE_KEY_HISTORY_SIZE, SLICE_EMPTY)) {
         return;
     }
-    for (size_t size = min_u64(key.size, PRIMARY_KEY_BYTES_MAX); size-- > 0;) {
+    for (size_t size = directory_with_history(txn, key); size-- > 0;) {
         const struct slice prefix = slice_from(key.data, size);
 
         if (key.data[size] != '/') {

@@ -154,11 +154,14 @@ bool site_share_applications(const json_t *cluster, const json_t *other)
 
 const json_t *site_used_for(const struct site *site, const json_t *host, const json_t *cluster)
 {
+    const json_t *uses = json_object_get(host, "uses");
     const char *scope;
 
-    for (size_t i = 0; (scope = site_item(host, "uses", i)) != NULL; i++) {
-        if (site_share_applications(cluster, json_object_get(site->clusters, scope))) {
-            return json_object_get(site->clusters, scope);
+    for (size_t i = 0; (scope = json_string_value(json_array_get(uses, i))) != NULL; i++) {
+        const json_t *used = json_object_get(site->clusters, scope);
+
+        if (site_share_applications(cluster, used)) {
+            return used;
         }
     }
     return NULL;

@@ -179,9 +179,9 @@ static void add_user(struct site *site, const char *scope, const char *role, con
 
     json_object_foreach(site->hosts, name, host)
     {
-        const char *file = site_format(site, "hosts/%s/pgbouncer-users.txt", name);
-
         if (site_list_has(host, "uses", scope)) {
+            const char *file = site_format(site, "hosts/%s/pgbouncer-users.txt", name);
+
             site_set(site->files, file,
                      site_format(site, "%s\"%s\" \"%s\"\n", json_get_text(site->files, file), role,
                                  secret));

@@ -15,6 +15,7 @@ struct comparison {
     struct site *site;
     struct slice key;     /* the directory's gossip key */
     const json_t *former; /* Maps the digest of each former version to the name of its file. */
+    json_t *digests;      /* host -> its `wanted` */
     struct buffer table;
     bool differs;
     /* the current host */
@@ -161,17 +162,22 @@ static void compare_programs(struct comparison *comparison, const json_t *record
 
 /* --- hosts --- */
 
+/* Returns an object that maps each host to the digests of its files, by their names. */
 static json_t *wanted_digests(struct comparison *comparison)
 {
     struct site *site = comparison->site;
-    const char *prefix = site_format(site, "hosts/%s/", comparison->host), *name;
     json_t *digests = site_keep(site, json_object()), *content;
+    const char *path;
 
-    json_object_foreach(site->files, name, content)
+    json_object_foreach(site->files, path, content)
     {
-        if (strncmp(name, prefix, strlen(prefix)) == 0) {
-            site_set(digests, name + strlen(prefix),
-                     digest_of(comparison, site_checksum(site, content)));
+        struct slice name = slice_from_text(path);
+
+        if (slice_take_prefix(&name, SLICE_LITERAL("hosts/"))) {
+            const struct slice host = slice_take_field(&name, '/');
+
+            site_set(site_child(digests, site_format(site, "%.*s", (int)host.size, host.data)),
+                     name.data, digest_of(comparison, site_checksum(site, content)));
         }
     }
     return digests;
@@ -192,7 +198,7 @@ static void judge_host(struct comparison *comparison, const json_t *report)
     } else if (json_object_get(report, "Present") == NULL) {
         add_state(comparison, "unchecked", "Its agent cannot read its configuration directory.");
     } else {
-        comparison->wanted = wanted_digests(comparison);
+        comparison->wanted = site_child(comparison->digests, comparison->host);
         compare_agent(comparison, report);
         compare_programs(comparison, json_object_get(report, "Recorded"));
     }
@@ -230,6 +236,7 @@ static void comparison_begin(struct comparison *comparison, struct site *site)
     (void)json_base64_decode(&key, json_get_slice(site->secrets, "gossip_key"), NULL);
     *comparison = (struct comparison){
         .site = site, .key = json_slice(site_keep_buffer(site, &key)), .former = former};
+    comparison->digests = wanted_digests(comparison);
     json_t *files = site_former_files(site);
 
     json_object_foreach(files, checksum, name)

@@ -175,9 +175,10 @@ const char *site_item(const json_t *object, const char *key, size_t index)
 
 bool site_list_has(const json_t *object, const char *key, const char *item)
 {
+    const json_t *list = json_object_get(object, key);
     const char *other;
 
-    for (size_t i = 0; (other = site_item(object, key, i)) != NULL; i++) {
+    for (size_t i = 0; (other = json_string_value(json_array_get(list, i))) != NULL; i++) {
         if (strcmp(other, item) == 0) {
             return true;
         }

@@ -246,6 +246,21 @@ static void agent_check_apply_result(struct agent_check *check, enum probe_statu
     agent_check_update(check, status, output);
 }
 
+/* Returns the delay until a regular run. On an agent with many checks, waking up for each one costs
+ * more than a TCP check itself, so runs begin slightly early, at common times. */
+static uint64_t agent_check_regular_ms(const struct agent_check *check)
+{
+    /* A thousand runs in a second then still stay below AGENT_STARTS_MAX. */
+    enum { CROWDED_CHECKS = 100, GRID_MS = 25 };
+    static_assert((int)GRID_MS < AGENT_CHECK_INTERVAL_MS_MIN, "the result is positive");
+    const uint64_t interval_ms = agent_check_interval_ms(check);
+
+    if (check->agent->check_count < CROWDED_CHECKS) {
+        return interval_ms;
+    }
+    return interval_ms - (uv_now(check->agent->loop) + interval_ms) % GRID_MS;
+}
+
 /* Schedules the check's next run after a run has ended, normally one interval from now.
  * agent_resync() runs all checks at once, so after such a run the delay is random, which spreads
  * the checks out again. */
@@ -254,7 +269,7 @@ static void agent_check_ran(struct agent_check *check)
     const uint64_t interval_ms = agent_check_interval_ms(check);
 
     agent_check_schedule(check, agent_check_hurries(check) ? AGENT_HURRY_MS
-                                : check->ran               ? interval_ms
+                                : check->ran               ? agent_check_regular_ms(check)
                                                            : agent_random(interval_ms));
     /* The run may have ended long ago, while the agent was paused. */
     if (check->run_is_old) {

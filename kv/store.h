@@ -148,6 +148,11 @@ enum store_topic {
 
 struct store;
 
+/* Appends the derived keys of a record to `keys`, as nonempty strings. They must depend on the
+ * record alone, and take at most four times its size. The record may be malformed. Sets
+ * keys->failed if memory runs out. */
+typedef void store_derive_fn(struct buffer *keys, struct slice key, struct slice value);
+
 struct store_options {
     size_t bytes_max; /* Limit on the size of the data; 0 means 1 GiB. */
     /* If true, there is no reserve, and writes fail only when all pages together, including the
@@ -156,10 +161,9 @@ struct store_options {
     /* Opening LMDB needs a temporary directory for a moment. It is created here if neither /dev/shm
      * nor /tmp is writable. May be NULL, and must outlive the store. */
     const char *fallback_dir;
-    /* Appends the derived keys of a node, service, check or lock to `keys`, as nonempty strings.
-     * They must depend on the record alone. If this is NULL, a scan of STORE_DERIVED fails. */
-    void (*derive)(struct buffer *keys, enum store_table table, struct slice key,
-                   struct slice value);
+    /* A function or NULL for each of the STORE_TABLE_COUNT tables. The array must outlive the
+     * store. Without it, a scan of STORE_DERIVED fails. */
+    store_derive_fn *const *derive;
 };
 
 /* Creates an empty store, which the caller closes with store_close. On failure, returns STORE_EIO,
@@ -351,6 +355,8 @@ void store_put_parts(struct store_txn *txn, enum store_table table, struct slice
 bool store_delete(struct store_txn *txn, enum store_table table, struct slice key);
 /* Returns the number of records in a table, without scanning it. */
 uint64_t store_table_count(struct store_txn *txn, enum store_table table);
+/* Returns true if STORE_DERIVED has the keys of this table's records. */
+bool store_derives(const struct store_txn *txn, enum store_table table);
 /* Removes all records from a table other than STORE_META. No blocking query is woken. This takes
  * one scan, which STORE_STAGED usually does not need. */
 void store_table_clear(struct store_txn *txn, enum store_table table);

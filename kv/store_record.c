@@ -546,24 +546,28 @@ static void store_derived_add(struct store_txn *txn, struct slice key, int64_t c
     }
 }
 
+bool store_derives(const struct store_txn *txn, enum store_table table)
+{
+    assert(table < STORE_TABLE_COUNT);
+    return txn->store->options.derive != NULL && txn->store->options.derive[table] != NULL;
+}
+
 /* Updates STORE_DERIVED before a record gets `value`, which is NULL for a deletion. */
 static void store_derive(struct store_txn *txn, enum store_table table, struct slice key,
                          const struct slice *value)
 {
-    const struct store_options *options = &txn->store->options;
-
-    if (options->derive == NULL || (table != STORE_NODE && table != STORE_SERVICE &&
-                                    table != STORE_CHECK && table != STORE_SESSION_KEY)) {
+    if (!store_derives(txn, table)) {
         return;
     }
+    store_derive_fn *const derive = txn->store->options.derive[table];
     struct buffer before = {0}, after = {0};
     struct slice previous;
 
     if (store_lookup(txn, table, key, &previous)) {
-        options->derive(&before, table, key, previous);
+        derive(&before, key, previous);
     }
     if (value != NULL) {
-        options->derive(&after, table, key, *value);
+        derive(&after, key, *value);
     }
     struct reader old_keys = reader_from(store_bytes(txn, &before));
     struct reader new_keys = reader_from(store_bytes(txn, &after));

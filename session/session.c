@@ -17,6 +17,7 @@
 #include "kv/catalog/catalog_subset.h"
 #include "kv/catalog/query.h"
 #include "kv/journal_hook.h"
+#include "kv/util/hash.h"
 #include "kv/util/units.h"
 
 #define SESSION_INDEX_NAME SLICE_LITERAL("sessions")
@@ -651,8 +652,58 @@ static void session_list_indexed(struct store_txn *txn, struct memo *memo, struc
     buffer_deinit(&found);
 }
 
-/* A stored index of the dependents could take ten times the memory of the sessions. A command
- * therefore scans the node once, and builds an index of its own if it loses further checks. */
+/* Returns the derived key that counts the sessions of `node` that depend on a check. */
+static struct slice session_need_key(struct catalog_key *key, struct slice node,
+                                     struct slice check_id)
+{
+    const uint64_t hash = hash_slice_nocase(HASH_INITIAL, node);
+
+    return catalog_group_key(key, (struct catalog_group){CATALOG_GROUP_NEEDED, check_id},
+                             slice_from((const char *)&hash, sizeof(hash)));
+}
+
+/* `width` is as for session_losses_hit. */
+static void session_derive_checks(struct buffer *keys, struct slice node, struct strings checks,
+                                  uint32_t width)
+{
+    struct reader it = strings_begin(checks);
+    struct catalog_key key;
+    struct slice id;
+
+    for (uint32_t i = 0; strings_next(&it, &id); i++) {
+        if (i % width == 0) {
+            buffer_put_string(keys, session_need_key(&key, node, id));
+        }
+    }
+}
+
+void session_derive_needs(struct buffer *keys, struct slice key, struct slice value)
+{
+    struct session session;
+
+    (void)key;
+    if (session_decode(value, &session)) {
+        session_derive_checks(keys, session.node, session.node_checks, 1);
+        session_derive_checks(keys, session.node, session.checks, 1);
+        session_derive_checks(keys, session.node, session.service_checks, SERVICE_CHECK_WIDTH);
+    }
+}
+
+bool session_may_need(struct store_txn *txn, struct slice node, const struct slice *check_ids,
+                      size_t count)
+{
+    struct catalog_key key;
+    bool needed = !store_derives(txn, STORE_SESSION);
+
+    for (size_t i = 0; i < count && !needed; i++) {
+        needed = store_has(txn, STORE_DERIVED, session_need_key(&key, node, check_ids[i]));
+    }
+    return needed;
+}
+
+/* A stored index of the dependents could take ten times the memory of the sessions, so the store
+ * only counts them. If there are any, a command scans the node once, and builds an index of its own
+ * if it loses further checks. */
 void session_invalidate_checks(struct store_txn *txn, uint64_t index, struct session_stamp stamp,
                                struct slice node, const struct slice *check_ids, size_t count,
                                struct buffer *ended)
@@ -662,6 +713,9 @@ void session_invalidate_checks(struct store_txn *txn, uint64_t index, struct ses
     struct session_scan scan;
     struct session session;
 
+    if (!session_may_need(txn, node, check_ids, count)) {
+        return;
+    }
     if (memo_is_first(stamp.memo, txn, MEMO_SESSIONS_SCANNED, node)) {
         session_scan_begin_node(&scan, txn, node);
         while (session_scan_next(&scan, &session)) {

@@ -134,6 +134,11 @@ void session_invalidate(struct store_txn *txn, uint64_t index, struct session_st
  * when the check turns critical. Ignores case. */
 bool session_names_check(const struct session *session, struct slice check_id);
 
+/* The derived keys of STORE_SESSION. */
+store_derive_fn session_derive_needs;
+/* Returns false if those keys show that no session of `node` depends on one of the checks. */
+bool session_may_need(struct store_txn *txn, struct slice node, const struct slice *check_ids,
+                      size_t count);
 /* Ends every session of `node` that depends on one of `check_ids`. These are checks that have
  * turned critical or were removed. `check_ids` must be sorted by slice_compare_nocase. Names are
  * compared ignoring case, and must not point into this transaction. For each ended session, appends

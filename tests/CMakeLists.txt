@@ -45,6 +45,8 @@ foreach(path IN LISTS UNIT_TESTS)
   endif()
   if(name MATCHES "^test_dns_primary$") # It also resolves through the records of the change feed.
     target_link_libraries(${name} PRIVATE module::server_cluster_feed)
+  elseif(name MATCHES "^test_state_derived$") # It restarts from snapshots.
+    target_link_libraries(${name} PRIVATE module::server_state_snapshot)
   elseif(name MATCHES "^test_readers_timeline$") # It runs the same scripts.
     target_link_libraries(${name} PRIVATE module::server_cluster_feed module::dns_resolver
                           module::server_state_commands)

@@ -183,11 +183,8 @@ bool catalog_service_find(struct store_txn *txn, struct slice node, struct slice
 bool catalog_check_find(struct store_txn *txn, struct slice node, struct slice check_id,
                         struct catalog_check *out);
 
-/* The store_options.derive of a server's store. A mirror needs no derived keys, because DNS reads
- * none. No command's result may depend on them. The keys of a record are at most four times its
- * size. Sets keys->failed if memory runs out. */
-void catalog_derive(struct buffer *keys, enum store_table table, struct slice key,
-                    struct slice value);
+/* The derived keys of STORE_NODE, STORE_SERVICE and STORE_CHECK. */
+store_derive_fn catalog_node_derive, catalog_service_derive, catalog_check_derive;
 /* Returns true if `address` has a dot and is not an IPv4 address. */
 bool catalog_is_host_name(struct slice address);
 
@@ -198,6 +195,13 @@ struct catalog_group {
         CATALOG_GROUP_SERVICE = 's', /* The checks whose service name is `name`. */
         CATALOG_GROUP_STATUS = 'f', /* The checks whose status is `name`, unless it is "passing". */
         CATALOG_GROUP_HOST = 'h',   /* The nodes and services with a host name as their address. */
+        /* The nodes whose metadata has the pair `name`, written as KEY:VALUE with a value. */
+        CATALOG_GROUP_META = 'm',
+        /* The nodes with too many pairs for a key each. They count as members of all such groups.
+         */
+        CATALOG_GROUP_MUCH_META = 'M',
+        CATALOG_GROUP_LINK = 'l',   /* The tokens and roles that link to the ID `name`. */
+        CATALOG_GROUP_NEEDED = 'n', /* The nodes with sessions that depend on the check `name`. */
     } kind;
     struct slice name; /* Its case does not matter. */
 };
@@ -250,7 +254,7 @@ void catalog_tags_begin(struct catalog_scan *scan, struct store_txn *txn);
  * A pair is repeated for each instance whose tie could hide one of the tags, with that instance's
  * node and ID. Those are empty otherwise. */
 bool catalog_tags_next(struct catalog_scan *scan, struct catalog_service *out);
-/* Tells a scan of all checks or all services that the caller has no use for the records from the
+/* Tells a scan of all nodes, services or checks that the caller has no use for the records from the
  * current one up to the next member of `wanted`. The scan may then skip them. Borrows the group's
  * name until the scan ends. */
 void catalog_scan_miss(struct catalog_scan *scan, struct catalog_group wanted);

@@ -1,4 +1,4 @@
-/* The index keys that the store derives from nodes, services, checks and locks. */
+/* The index keys that the store derives from nodes, services and checks. */
 
 #include <arpa/inet.h>
 
@@ -6,7 +6,11 @@
 #include "kv/catalog/instance_view.h"
 #include "kv/util/hash.h"
 
-enum { MEMBER_BYTES_MAX = 2 * CATALOG_NAME_BYTES_MAX + 1 };
+enum {
+    MEMBER_BYTES_MAX = 2 * CATALOG_NAME_BYTES_MAX + 1,
+    /* Each key repeats the node's name, so more would cost too much memory and time. */
+    META_KEYS_MAX = 8,
+};
 
 bool catalog_is_host_name(struct slice address)
 {
@@ -19,65 +23,110 @@ bool catalog_is_host_name(struct slice address)
     return !slice_copy_text(address, text, sizeof(text)) || inet_pton(AF_INET, text, &parsed) != 1;
 }
 
-struct slice catalog_group_key(struct catalog_key *key, struct catalog_group group,
-                               struct slice member)
+static struct slice group_key(struct catalog_key *key, enum catalog_group_kind kind,
+                              uint64_t name_hash, struct slice member)
 {
-    const uint32_t hash = (uint32_t)hash_slice_nocase(HASH_INITIAL, group.name);
+    const uint32_t hash = (uint32_t)name_hash;
 
     if (member.size > MEMBER_BYTES_MAX) {
         member.size = MEMBER_BYTES_MAX; /* Only a damaged snapshot has such a key. */
     }
     key->size = CATALOG_GROUP_BYTES + member.size;
-    key->data[0] = (char)group.kind;
+    key->data[0] = (char)kind;
     memcpy(key->data + 1, &hash, sizeof(hash));
     memcpy(key->data + CATALOG_GROUP_BYTES, member.data, member.size);
     return catalog_key_slice(key);
 }
 
-static void derive_member(struct buffer *keys, enum catalog_group_kind kind, struct slice name,
-                          struct slice member)
+struct slice catalog_group_key(struct catalog_key *key, struct catalog_group group,
+                               struct slice member)
+{
+    return group_key(key, group.kind, hash_slice_nocase(HASH_INITIAL, group.name), member);
+}
+
+void catalog_group_derive(struct buffer *keys, struct catalog_group group, struct slice member)
 {
     struct catalog_key key;
 
-    buffer_put_string(keys, catalog_group_key(&key, (struct catalog_group){kind, name}, member));
+    buffer_put_string(keys, catalog_group_key(&key, group, member));
 }
 
-void catalog_derive(struct buffer *keys, enum store_table table, struct slice key,
-                    struct slice value)
+static void derive_host(struct buffer *keys, struct slice address, struct slice member)
 {
-    struct catalog_node node;
-    struct catalog_service service;
-    struct catalog_check check;
-    struct slice address = SLICE_EMPTY;
+    if (catalog_is_host_name(address)) {
+        catalog_group_derive(keys, (struct catalog_group){.kind = CATALOG_GROUP_HOST}, member);
+    }
+}
 
-    if (table == STORE_SESSION_KEY) {
-        catalog_locks_derive(keys, key);
-    } else if (table == STORE_NODE && catalog_node_decode(value, &node)) {
-        address = node.address;
-    } else if (table == STORE_SERVICE && catalog_service_decode(value, &service)) {
-        const size_t start = buffer_string_begin(keys);
+/* Empty values get no key, because every agent's node has one. */
+static void derive_meta(struct buffer *keys, struct strings meta, struct slice node)
+{
+    const size_t start = keys->size;
+    struct reader it = strings_begin(meta);
+    struct catalog_key key;
+    struct slice name, value;
+    size_t count = 0;
 
-        buffer_append_slice(keys, CATALOG_TAGS);
-        buffer_append_char(keys, '\0');
-        buffer_put_string(keys, service.name);
-        buffer_put_strings(keys, service.tags);
-        if (instance_may_hide_tags(service.tags) && primary_concerns(&service)) {
-            buffer_put_string(keys, service.node);
-            buffer_put_string(keys, service.id);
-        }
-        buffer_string_end(keys, start);
-        catalog_subset_derive(keys, key, NULL);
-        address = service.address;
-    } else if (table == STORE_CHECK && catalog_check_decode(value, &check)) {
-        if (check.service_name.size > 0) {
-            derive_member(keys, CATALOG_GROUP_SERVICE, check.service_name, key);
-        }
-        catalog_subset_derive(keys, key, &check);
-        if (!catalog_check_is_passing(&check)) {
-            derive_member(keys, CATALOG_GROUP_STATUS, check.status, key);
+    while (count <= META_KEYS_MAX && strings_next(&it, &name) && strings_next(&it, &value)) {
+        const uint64_t head = hash_step(hash_slice_nocase(HASH_INITIAL, name), ':');
+
+        if (value.size > 0) {
+            buffer_put_string(
+                keys, group_key(&key, CATALOG_GROUP_META, hash_slice_nocase(head, value), node));
+            count++;
         }
     }
-    if (catalog_is_host_name(address)) {
-        derive_member(keys, CATALOG_GROUP_HOST, SLICE_EMPTY, key);
+    if (count > META_KEYS_MAX) {
+        keys->size = start;
+        catalog_group_derive(keys, (struct catalog_group){.kind = CATALOG_GROUP_MUCH_META}, node);
+    }
+}
+
+void catalog_node_derive(struct buffer *keys, struct slice key, struct slice value)
+{
+    struct catalog_node node;
+
+    if (catalog_node_decode(value, &node)) {
+        derive_meta(keys, node.meta, key);
+        derive_host(keys, node.address, key);
+    }
+}
+
+void catalog_service_derive(struct buffer *keys, struct slice key, struct slice value)
+{
+    struct catalog_service service;
+
+    if (!catalog_service_decode(value, &service)) {
+        return;
+    }
+    const size_t start = buffer_string_begin(keys);
+
+    buffer_append_slice(keys, CATALOG_TAGS);
+    buffer_append_char(keys, '\0');
+    buffer_put_string(keys, service.name);
+    buffer_put_strings(keys, service.tags);
+    if (instance_may_hide_tags(service.tags) && primary_concerns(&service)) {
+        buffer_put_string(keys, service.node);
+        buffer_put_string(keys, service.id);
+    }
+    buffer_string_end(keys, start);
+    catalog_subset_derive(keys, key, NULL);
+    derive_host(keys, service.address, key);
+}
+
+void catalog_check_derive(struct buffer *keys, struct slice key, struct slice value)
+{
+    struct catalog_check check;
+
+    if (!catalog_check_decode(value, &check)) {
+        return;
+    }
+    if (check.service_name.size > 0) {
+        catalog_group_derive(
+            keys, (struct catalog_group){CATALOG_GROUP_SERVICE, check.service_name}, key);
+    }
+    catalog_subset_derive(keys, key, &check);
+    if (!catalog_check_is_passing(&check)) {
+        catalog_group_derive(keys, (struct catalog_group){CATALOG_GROUP_STATUS, check.status}, key);
     }
 }

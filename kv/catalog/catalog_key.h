@@ -54,6 +54,8 @@ enum { CATALOG_GROUP_BYTES = 1 + sizeof(uint32_t) };
  * Returns the key, borrowed from `key`. */
 struct slice catalog_group_key(struct catalog_key *key, struct catalog_group group,
                                struct slice member);
+/* Appends that key to `keys`, for a store_derive_fn. */
+void catalog_group_derive(struct buffer *keys, struct catalog_group group, struct slice member);
 /* Each service has a derived key with this first part, followed by its name (string) and its tags
  * (strings). A key for each tag would repeat the name, and could be 200 times the record's size.
  * If a tie could hide one of the tags, the instance's node and ID (strings) follow. */

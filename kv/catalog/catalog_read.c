@@ -221,26 +221,43 @@ void catalog_scan_miss(struct catalog_scan *scan, struct catalog_group wanted)
     scan->misses++;
 }
 
-/* Moves the scan to the next member of the wanted group. Returns false if there is none. */
-static bool scan_skip(struct catalog_scan *scan)
+/* Lowers `next` to the first member of `group` after the scan's current record, if there is one. An
+ * empty `next` stands for the end. */
+static void scan_find_member(const struct catalog_scan *scan, struct catalog_group group,
+                             struct catalog_key *next)
 {
     struct catalog_key from;
     struct store_scan members;
     struct slice member, count;
 
-    catalog_group_key(&from, scan->wanted, scan->key);
+    catalog_group_key(&from, group, scan->key);
     from.data[from.size++] = '\0'; /* The current record may be a member by a hash collision. */
     const struct slice prefix = slice_from(from.data, CATALOG_GROUP_BYTES);
 
     store_scan_from(&members, scan->scan.txn, STORE_DERIVED, prefix, catalog_key_slice(&from));
-    const bool found =
-        store_scan_next(&members, &member, &count) && slice_take_prefix(&member, prefix);
-
-    if (found) {
-        catalog_scan_seek(scan, member);
+    if (store_scan_next(&members, &member, &count) && slice_take_prefix(&member, prefix) &&
+        (next->size == 0 || slice_compare(member, catalog_key_slice(next)) < 0)) {
+        assert(member.size <= sizeof(next->data));
+        memcpy(next->data, member.data, member.size);
+        next->size = member.size;
     }
     store_scan_end(&members);
-    return found;
+}
+
+/* Moves the scan to the next member of the wanted group. Returns false if there is none. */
+static bool scan_skip(struct catalog_scan *scan)
+{
+    struct catalog_key next;
+
+    next.size = 0;
+    scan_find_member(scan, scan->wanted, &next);
+    if (scan->wanted.kind == CATALOG_GROUP_META) {
+        scan_find_member(scan, (struct catalog_group){.kind = CATALOG_GROUP_MUCH_META}, &next);
+    }
+    if (next.size > 0) {
+        catalog_scan_seek(scan, catalog_key_slice(&next));
+    }
+    return next.size > 0;
 }
 
 bool catalog_scan_next(struct catalog_scan *scan, struct slice *key, struct slice *value)

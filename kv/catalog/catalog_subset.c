@@ -109,10 +109,11 @@ static struct slice locks_key(char key[1 + UUID_BYTES], const void *session)
     return slice_from(key, 1 + UUID_BYTES);
 }
 
-void catalog_locks_derive(struct buffer *keys, struct slice key)
+void catalog_locks_derive(struct buffer *keys, struct slice key, struct slice value)
 {
     char tally[1 + UUID_BYTES];
 
+    (void)value;
     if (key.size >= UUID_BYTES) {
         buffer_put_string(keys, locks_key(tally, key.data));
     }

@@ -47,7 +47,7 @@ uint64_t catalog_tally_locks(struct store_txn *txn, const struct uuid *session);
  * STORE_CHECK with this key. `check` is NULL for a service. */
 void catalog_subset_derive(struct buffer *keys, struct slice key,
                            const struct catalog_check *check);
-/* The same for a record of STORE_SESSION_KEY. */
-void catalog_locks_derive(struct buffer *keys, struct slice key);
+/* The derived keys of STORE_SESSION_KEY. */
+store_derive_fn catalog_locks_derive;
 
 #endif

@@ -11,6 +11,7 @@
 
 #include "kv/catalog/catalog.h"
 #include "server/state/commands/command_internal.h"
+#include "server/state/tables/derived.h"
 #include "tests/unit/support/founding.h"
 
 enum { FUZZ_STORE_BYTES = 64 << 20, FUZZ_COMMANDS_MAX = 32 };
@@ -37,7 +38,7 @@ static struct store *fuzz_store(enum feature_level level)
 
     if (stores[level] == NULL) {
         const struct store_options options = {.bytes_max = FUZZ_STORE_BYTES,
-                                              .derive = catalog_derive};
+                                              .derive = derived_tables};
         if (store_open(&options, &stores[level], &err) != 0) {
             (void)fprintf(stderr, "%s\n", err.text);
             abort();

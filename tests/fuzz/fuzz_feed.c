@@ -6,6 +6,7 @@
 
 #include "server/agent/mirror/mirror.h"
 #include "server/cluster/feed/subscription.h"
+#include "server/state/tables/derived.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -113,7 +114,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     const struct slice input = slice_from((const char *)data, size);
 
     if (store == NULL &&
-        store_open(&(struct store_options){.bytes_max = 64 << 20, .derive = catalog_derive}, &store,
+        store_open(&(struct store_options){.bytes_max = 64 << 20, .derive = derived_tables}, &store,
                    NULL) != 0) {
         abort();
     }

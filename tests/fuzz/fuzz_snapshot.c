@@ -14,6 +14,7 @@
 #include "kv/catalog/catalog.h"
 #include "server/base/log.h"
 #include "server/state/snapshot/snapshot_internal.h"
+#include "server/state/tables/derived.h"
 #include "server/state/tables/feature_level.h"
 #include "tests/fuzz/snapshot_repair.h"
 
@@ -54,7 +55,7 @@ static int fuzz_sync(void *context, int fd)
 static void fuzz_open(void)
 {
     static struct wal_files ops;
-    const struct store_options options = {.bytes_max = FUZZ_STORE_BYTES, .derive = catalog_derive};
+    const struct store_options options = {.bytes_max = FUZZ_STORE_BYTES, .derive = derived_tables};
     struct errmsg err = {""};
 
     (void)snprintf(fuzz.path, sizeof(fuzz.path), "/dev/shm/fuzz_snapshot.%d", (int)getpid());

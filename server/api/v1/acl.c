@@ -245,7 +245,10 @@ static void list_chunk(struct http_request *request, struct store_txn *txn,
     if (listing_is_waited_for(request, txn, chunk, acl_index)) {
         return;
     }
-    acl_scan_from(&scan, txn, acl_kind_of(request), buffer_slice(&chunk->last));
+    const struct slice policy = http_param_value(request, "policy");
+    const struct slice link = policy.size > 0 ? policy : http_param_value(request, "role");
+
+    acl_scan_from(&scan, txn, acl_kind_of(request), link, buffer_slice(&chunk->last));
     while (acl_scan_next(&scan, &record)) {
         list_one(&listing, &record);
         if (listing_full(&listing)) {

@@ -37,7 +37,7 @@ static bool catalog_put_node(struct listing *listing)
     if (!catalog_nodes_next(&listing->scan, &node)) {
         return false;
     }
-    if (listing_meta_matches(listing->request, node.meta) &&
+    if (listing_meta_matches(listing->request, node.meta, &listing->scan) &&
         listing_admit(listing, node.name, SLICE_EMPTY, &(struct filter_record){.node = &node})) {
         listing_open(listing);
         node = listing_node_shown(listing->request, &node);
@@ -342,7 +342,7 @@ static bool catalog_collect_nodes(struct listing *listing, struct catalog_names 
     catalog_nodes_begin(&listing->scan, listing->txn);
     listing_resume(listing->chunk, &listing->scan);
     while (catalog_nodes_next(&listing->scan, &node)) {
-        if (listing_meta_matches(listing->request, node.meta) &&
+        if (listing_meta_matches(listing->request, node.meta, &listing->scan) &&
             !catalog_collect_node(listing, names, &node)) {
             buffer_clear(last); /* The next chunk starts at this node, and not after it. */
             buffer_append_slice(last, listing->scan.key);

@@ -58,7 +58,8 @@ static bool health_check_meta_matches(const struct http_request *request, struct
     if (!http_has_param(request, "node-meta") || health_is_by_node(request)) {
         return true;
     }
-    return catalog_node_find(txn, check->node, &node) && listing_meta_matches(request, node.meta);
+    return catalog_node_find(txn, check->node, &node) &&
+           listing_meta_matches(request, node.meta, NULL);
 }
 
 static void health_checks_scan(struct http_request *request, struct store_txn *txn,

@@ -453,7 +453,7 @@ bool listing_instance_next(struct listing *listing, bool with_checks,
         view = (struct instance_view){0};
     }
     *wanted = listing_tags_match(listing->request, service->tags, &view) &&
-              listing_meta_matches(listing->request, node->meta);
+              listing_meta_matches(listing->request, node->meta, NULL);
     if (*wanted) {
         listing_show_tags(listing, service->node, service->id, &service->tags);
     }
@@ -546,7 +546,8 @@ bool listing_watch_named(struct http_request *request, struct http_read_spec *sp
 
 /* --- Parameters that select records --- */
 
-bool listing_meta_matches(const struct http_request *request, struct strings meta)
+bool listing_meta_matches(const struct http_request *request, struct strings meta,
+                          struct catalog_scan *nodes)
 {
     for (size_t i = 0; i < request->param_count; i++) {
         const struct http_param *param = &request->params[i];
@@ -556,9 +557,13 @@ bool listing_meta_matches(const struct http_request *request, struct strings met
         struct slice value = param->value;
         const struct slice key = slice_take_field(&value, ':');
 
-        if (!query_meta_has(meta, key, value)) {
-            return false;
+        if (query_meta_has(meta, key, value)) {
+            continue;
         }
+        if (nodes != NULL && value.size > 0) {
+            catalog_scan_miss(nodes, (struct catalog_group){CATALOG_GROUP_META, param->value});
+        }
+        return false;
     }
     return true;
 }

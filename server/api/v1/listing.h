@@ -188,8 +188,10 @@ bool listing_order_next(struct listing_order *order, struct slice *text);
 
 /* --- Parameters that select records --- */
 
-/* Returns whether `meta` contains the pair of every `node-meta=key:value` parameter. */
-bool listing_meta_matches(const struct http_request *request, struct strings meta);
+/* Returns whether `meta` contains the pair of every `node-meta=key:value` parameter. If it does
+ * not, `nodes` may skip others. That is the scan of all nodes from which `meta` comes, or NULL. */
+bool listing_meta_matches(const struct http_request *request, struct strings meta,
+                          struct catalog_scan *nodes);
 
 /* Compiles ?filter, if present, into request->filter, which the request owns. If the filter is
  * invalid, sends an error response and returns false. If `index_headers` is set, the error response

@@ -7,7 +7,6 @@
 #include <errno.h>
 #include <sys/stat.h>
 
-#include "kv/catalog/catalog.h"
 #include "kv/watch.h"
 #include "server/base/data_format.h"
 #include "server/base/log.h"
@@ -35,6 +34,7 @@
 #include "server/consensus/storage/consensus_space.h"
 #include "server/consensus/storage/consensus_volume.h"
 #include "server/state/snapshot/archive.h"
+#include "server/state/tables/derived.h"
 
 /* The store may take this many quarters of the memory. A write that needs more fails with an error,
  * instead of making the kernel kill the process. */
@@ -47,7 +47,7 @@ static int open_store(struct consensus *consensus, struct errmsg *err)
                                               consensus->memory_bytes / 4 * OPEN_STORE_QUARTERS,
                                           .unlimited = true,
                                           .fallback_dir = consensus->options.data_dir,
-                                          .derive = catalog_derive};
+                                          .derive = derived_tables};
 
     return store_open(&options, &consensus->store, err);
 }

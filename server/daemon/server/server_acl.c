@@ -266,7 +266,7 @@ static void reap_group(struct server_acl *acl, struct store_txn *txn)
     struct acl_record token;
     struct acl_scan scan;
 
-    acl_scan_from(&scan, txn, ACL_TOKEN, buffer_slice(&acl->reap_position));
+    acl_scan_from(&scan, txn, ACL_TOKEN, SLICE_EMPTY, buffer_slice(&acl->reap_position));
     for (unsigned i = 0; i < ACL_REAP_COUNT && acl_scan_next(&scan, &token); i++) {
         if (token.expires_ms != ACL_REVOKED_MS && acl_is_expired(token.expires_ms, wall_now_ms())) {
             acl->reaping++;

@@ -144,7 +144,8 @@ static void add_check(struct estimate *estimate, struct slice node,
     } else {
         add_stored(estimate, STORE_SERVICE, node, check->service_id);
     }
-    if (check->status.size == 0 || catalog_check_is_critical(check)) {
+    if ((check->status.size == 0 || catalog_check_is_critical(check)) &&
+        (check->id.size == 0 || session_may_need(estimate->txn, node, &check->id, 1))) {
         add_sessions(estimate, node, COST_READ);
     }
 }

@@ -167,6 +167,28 @@ void acl_put_entries(struct buffer *chunk, const struct acl_record *record)
     buffer_deinit(&bytes);
 }
 
+/* Only strings with the length of an ID get a key, which is then no larger than they are. */
+static void derive_links(struct buffer *keys, struct strings links, struct slice member)
+{
+    struct slice link;
+
+    for (struct reader it = strings_begin(links); strings_next(&it, &link);) {
+        if (link.size == UUID_TEXT_BYTES) {
+            catalog_group_derive(keys, (struct catalog_group){CATALOG_GROUP_LINK, link}, member);
+        }
+    }
+}
+
+void acl_derive(struct buffer *keys, struct slice key, struct slice value)
+{
+    struct acl_record record;
+
+    if (acl_decode(value, &record)) {
+        derive_links(keys, record.policies, key);
+        derive_links(keys, record.roles, key);
+    }
+}
+
 /* --- reading --- */
 
 bool acl_find_by_id(struct store_txn *txn, enum acl_kind kind, struct slice id,
@@ -220,25 +242,39 @@ bool acl_is_revoked(struct store_txn *txn, struct slice id)
 }
 
 void acl_scan_from(struct acl_scan *scan, struct store_txn *txn, enum acl_kind kind,
-                   struct slice position)
+                   struct slice link, struct slice position)
 {
-    scan->prefix = (char)kind;
-    const struct slice prefix = slice_from(&scan->prefix, 1);
+    const bool linked = link.size == UUID_TEXT_BYTES && store_derives(txn, STORE_ACL);
 
-    store_scan_from(&scan->scan, txn, STORE_ACL, prefix, position.size > 0 ? position : prefix);
+    scan->letter = (char)kind;
+    struct slice prefix = slice_from(&scan->letter, 1);
+
+    if (linked) {
+        prefix = catalog_group_key(&scan->links, (struct catalog_group){CATALOG_GROUP_LINK, link},
+                                   prefix);
+    }
+    store_scan_from(&scan->scan, txn, linked ? STORE_DERIVED : STORE_ACL, prefix,
+                    position.size > 0 ? position : prefix);
 }
 
 void acl_scan_begin(struct acl_scan *scan, struct store_txn *txn, enum acl_kind kind)
 {
-    acl_scan_from(scan, txn, kind, SLICE_EMPTY);
+    acl_scan_from(scan, txn, kind, SLICE_EMPTY, SLICE_EMPTY);
 }
 
 bool acl_scan_next(struct acl_scan *scan, struct acl_record *out)
 {
+    struct store_txn *txn = scan->scan.txn;
     struct slice key, value;
 
-    return store_scan_next(&scan->scan, &key, &value) &&
-           store_require(scan->scan.txn, acl_decode(value, out));
+    if (!store_scan_next(&scan->scan, &key, &value)) {
+        return false;
+    }
+    if (scan->scan.table == STORE_DERIVED) {
+        key = slice_from(key.data + CATALOG_GROUP_BYTES, key.size - CATALOG_GROUP_BYTES);
+        store_require(txn, store_find(txn, STORE_ACL, key, &value));
+    }
+    return store_ok(txn) && store_require(txn, acl_decode(value, out));
 }
 
 void acl_scan_end(struct acl_scan *scan)

@@ -6,6 +6,7 @@
  * (tests/conformance/http-acl). */
 
 #include "kv/acl/caller.h"
+#include "kv/catalog/catalog_key.h"
 #include "kv/store.h"
 #include "server/state/tables/acl_template.h"
 
@@ -74,6 +75,8 @@ struct acl_record {
 void acl_encode(struct buffer *out, const struct acl_record *record);
 /* Decodes a record. `out` borrows from `bytes`. Returns false if the record is malformed. */
 bool acl_decode(struct slice bytes, struct acl_record *out);
+/* The derived keys of STORE_ACL. */
+store_derive_fn acl_derive;
 /* Returns the static string "policy", "role" or "token". */
 const char *acl_kind_name(enum acl_kind kind);
 /* Returns the built-in anonymous token. Its strings are static. */
@@ -96,14 +99,16 @@ bool acl_find_by_secret(struct store_txn *txn, struct slice secret, struct acl_r
 /* An iterator over the records of one kind, in ID order. It must not be moved during the scan. */
 struct acl_scan {
     struct store_scan scan;
-    char prefix;
+    char letter;              /* The prefix of the records' keys. */
+    struct catalog_key links; /* The prefix of the derived keys, if the scan follows those. */
 };
 /* Begins a scan. The caller must call acl_scan_end or acl_scan_pause. */
 void acl_scan_begin(struct acl_scan *scan, struct store_txn *txn, enum acl_kind kind);
 /* Like acl_scan_begin, but starts at a position from acl_scan_pause, unless that is empty. The
- * position may come from another transaction, and is borrowed only for the call. */
+ * position may come from another transaction, and is borrowed only for the call. Unless `link` is
+ * empty, the scan may skip the records that do not link to it. */
 void acl_scan_from(struct acl_scan *scan, struct store_txn *txn, enum acl_kind kind,
-                   struct slice position);
+                   struct slice link, struct slice position);
 /* Reads the next record, which borrows from the transaction. Returns false at the end. */
 bool acl_scan_next(struct acl_scan *scan, struct acl_record *out);
 /* Ends a scan and frees its resources. */

@@ -27,6 +27,7 @@ WATCHED = (
     "catalog/services?",
     "catalog/services?node-meta=rack:r1",
     "catalog/services?filter=ServicePort==1",
+    "catalog/nodes?node-meta=rack:r1",
 )
 OTHERS = (
     "health/state/any?",
@@ -34,6 +35,7 @@ OTHERS = (
     "health/state/Critical?",
     "health/state/critical?node-meta=rack:r1",
     "health/state/critical?near=_agent",
+    "catalog/nodes?node-meta=rack:r0&near=_agent",
     "health/checks/critical?near=_agent",
     "health/service/db?passing",
     "health/node/%s?" % DENSE,
@@ -140,11 +142,10 @@ def assert_match_full_scans(server, listings, services):
             for check in checks
             if (check["Node"].lower(), check["ServiceID"].lower()) == (node, service_id)
         ]
-    instances = [
-        (node, service)
-        for node in server.get_json("/v1/catalog/nodes")
-        for service in services[node["Node"].lower()]
-    ]
+    nodes = server.get_json("/v1/catalog/nodes")
+    expected = [node for node in nodes if node["Meta"].get("rack") == "r1"]
+    assert listings["catalog/nodes?node-meta=rack:r1"] == expected
+    instances = [(node, service) for node in nodes for service in services[node["Node"].lower()]]
     for query, selected in {
         "": [one for _, one in instances],
         "node-meta=rack:r1": [one for node, one in instances if node["Meta"].get("rack") == "r1"],

@@ -29,6 +29,7 @@
 #include "server/config/config_builder.h"
 #include "server/gossip/events.h"
 #include "server/state/commands/catalog_register.h"
+#include "server/state/tables/derived.h"
 #include "session/timers.h"
 #include "tests/unit/support/founding.h"
 
@@ -663,7 +664,7 @@ static void http_fixture_open(struct http_fixture *fixture, int port)
 
     assert(made != NULL);
     (void)made;
-    const struct store_options options = {.bytes_max = 256U << 20, .derive = catalog_derive};
+    const struct store_options options = {.bytes_max = 256U << 20, .derive = derived_tables};
     int rc = uv_loop_init(&fixture->loop);
 
     assert(rc == 0);

@@ -94,7 +94,7 @@ static inline void machine_open_with(struct machine *machine, uint64_t limit_byt
 static inline void machine_open(struct machine *machine, uint64_t limit_bytes)
 {
     machine_open_with(machine, limit_bytes,
-                      (struct store_options){.unlimited = true, .derive = catalog_derive});
+                      (struct store_options){.unlimited = true, .derive = derived_tables});
 }
 
 static inline void machine_close(struct machine *machine)

@@ -53,6 +53,7 @@
 #include "kv/util/hash.h"
 #include "server/cluster/feed/feed_record.h"
 #include "server/state/commands/command.h"
+#include "server/state/tables/derived.h"
 #include "tests/unit/support/dns_fixture.h"
 
 struct run {
@@ -71,7 +72,7 @@ struct run {
 static struct store *store_in_memory(void)
 {
     const struct store_options options = {.bytes_max = DNS_FIXTURE_STORE_BYTES,
-                                          .derive = catalog_derive};
+                                          .derive = derived_tables};
     struct store *store;
     struct errmsg err;
 

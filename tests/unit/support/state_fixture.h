@@ -17,6 +17,7 @@
 
 #include "kv/catalog/catalog.h"
 #include "kv/store.h"
+#include "server/state/tables/derived.h"
 #include "tests/unit/support/founding.h"
 
 enum { FIXTURE_STORE_BYTES = 64 << 20 };
@@ -36,7 +37,7 @@ static inline void fixture_open_at(struct fixture *fixture, enum feature_level l
     strcpy(fixture->dir, "/tmp/proconsul-state-XXXXXX");
     assert_non_null(mkdtemp(fixture->dir));
     const struct store_options options = {.bytes_max = FIXTURE_STORE_BYTES,
-                                          .derive = catalog_derive};
+                                          .derive = derived_tables};
     if (store_open(&options, &fixture->store, &err) != 0) {
         fail_msg("%s", err.text);
     }

@@ -13,6 +13,7 @@
 #include "server/agent/mirror/mirror_store.h"
 #include "server/cluster/feed/subscription.h"
 #include "server/state/commands/command.h"
+#include "server/state/tables/derived.h"
 #include "tests/unit/support/mirror_fixture.h"
 #include "tests/unit/support/unit.h"
 
@@ -198,7 +199,7 @@ static int setup(void **state)
     world = (struct world){.now_ms = 1000000, .index = 10, .caller.unrestricted = true};
     check_output = SLICE_EMPTY;
     assert_int_equal(
-        store_open(&(struct store_options){.derive = catalog_derive}, &world.catalog, NULL), 0);
+        store_open(&(struct store_options){.derive = derived_tables}, &world.catalog, NULL), 0);
     assert_int_equal(store_open(&options, &world.store, NULL), 0);
     assert_int_equal(watch_table_new(&world.watches), 0);
     world.feed = feed_new(world.watches, "dc1");

@@ -16,6 +16,7 @@
 #include "server/cluster/feed/subscription.h"
 #include "server/gossip/membership_internal.h"
 #include "server/state/primary/node_members.h"
+#include "server/state/tables/derived.h"
 #include "tests/unit/support/pinned.h"
 #include "tests/unit/support/records_fixture.h"
 #include "tests/unit/support/unit.h"
@@ -151,7 +152,7 @@ static void a_mirror_keeps_the_keys_and_the_bytes_of_its_marks(void **state)
 
     (void)state;
     assert_int_equal(
-        store_open(&(struct store_options){.bytes_max = 64 << 20, .derive = catalog_derive}, &store,
+        store_open(&(struct store_options){.bytes_max = 64 << 20, .derive = derived_tables}, &store,
                    NULL),
         0);
     mirror_put(store, DNS_MIRROR_SERVICE, "s", fetch("%00%01s").added);

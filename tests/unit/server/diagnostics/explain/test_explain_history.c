@@ -181,10 +181,10 @@ static void a_jump_of_the_clock_gives_the_right_length_or_none(void **state)
     const int64_t start_ms = (int64_t)wall_now_ms() - 24 * HOUR_MS;
 
     (void)state;
-    for (unsigned seed = 1; seed <= 200; seed++) {
-        unsigned random = seed;
+    for (unsigned number = 1; number <= 200; number++) {
+        unsigned random = number;
         const int64_t at_ms =
-            rand_r(&random) % (seed % 2 == 0 ? 30000 : 600000) - (seed % 2 == 0 ? 0 : 300000);
+            rand_r(&random) % (number % 2 == 0 ? 30000 : 600000) - (number % 2 == 0 ? 0 : 300000);
         json_t *change = last_change_with_jump(
             start_ms, at_ms, jumps_ms[(size_t)rand_r(&random) % ARRAY_COUNT(jumps_ms)]);
         const json_t *most = json_object_get(change, "MaxSeconds");
@@ -193,7 +193,7 @@ static void a_jump_of_the_clock_gives_the_right_length_or_none(void **state)
         assert_string_equal(json_get_text(change, "Kind"), "failover");
         if (most != NULL ? json_number_value(most) != 24
                          : is_far || json_number_value(json_object_get(change, "MinSeconds")) > 0) {
-            fail_msg("seed %u: %s", seed, json_dumps(change, 0));
+            fail_msg("seed %u: %s", number, json_dumps(change, 0));
         }
         json_decref(change);
     }

@@ -335,7 +335,7 @@ static uint64_t run_round(enum feature_level level, size_t round, size_t size)
 
     sessions = 0;
     machine_open_at(&machine, level, 0,
-                    (struct store_options){.unlimited = true, .derive = catalog_derive});
+                    (struct store_options){.unlimited = true, .derive = derived_tables});
     encode_checks(&machine.command, NODE, NULL, (struct catalog_check){0}, 0, 0);
     must_apply(&machine);
     for (size_t n = 0; n < 3; n++) {

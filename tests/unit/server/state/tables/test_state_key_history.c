@@ -314,7 +314,7 @@ static void a_full_history_refuses_nothing_and_spares_small_ones(void **state)
     fixture_open(&fixture);
     store_close(fixture.store); /* It is too small for the history and its staged copy. */
     assert_int_equal(
-        store_open(&(struct store_options){.derive = catalog_derive}, &fixture.store, NULL), 0);
+        store_open(&(struct store_options){.derive = derived_tables}, &fixture.store, NULL), 0);
     found_store_at(fixture.store, FEATURE_LEVEL_MAX);
     fixture_begin(&fixture);
     state_limit_set(&fixture.txn, 4 << 20);

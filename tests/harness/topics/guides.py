@@ -324,7 +324,9 @@ class GuideSite:
             and len(self.peers()) == len(ids),
             120,
         )
-        self.app.run(guide("upgrade", "wait"))
+        # The tests of upgrades set the site up with 1.3.0, which lacks the option.
+        usage = self.app.attempt("proconsul status -h 2>&1").stdout
+        self.app.run(guide("upgrade", "wait" if "-wait" in usage else "wait-earlier"))
 
     def wait_primary(self, expected: GuideHost | None = None) -> GuideHost:
         """Waits until every host names the primary, all other databases stream from it, and the

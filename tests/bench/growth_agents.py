@@ -1,11 +1,16 @@
 """The parts of the benchmark `growth` that add client agents, or services on one of them."""
+import contextlib
+import socket
 import statistics
+import threading
 import time
 
 from growth_records import instance_records, node_records, where
 from growth_run import REACTION_S, Client, Part, bytes_each, get, idle, only_proconsul, repeat
 from harness import wait_for
+from harness.topics.watchers import cpu_ms
 
+CHECK_INTERVAL_S = 4
 SERVICES = [
     {"name": "task-%d" % number, "port": 80, "check": {"ttl": "1h", "status": "passing"}}
     for number in range(20)
@@ -80,6 +85,39 @@ def full_sync_us_each(run):
     yield run.cost(repair, run.server, run.agent) * 1000 / (100 * run.size)
 
 
+def count_connections(listener, kept):
+    with contextlib.suppress(OSError):
+        while True:
+            listener.accept()[0].close()
+            kept["connections"] += 1
+
+
+def fill_checks(run):
+    if not run.before:
+        listener = run.stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=4096))
+        run.stack.callback(listener.shutdown, socket.SHUT_RDWR)
+        run.kept |= {"target": "%s:%d" % listener.getsockname(), "connections": 0}
+        threading.Thread(target=count_connections, args=(listener, run.kept), daemon=True).start()
+    check = {"TCP": run.kept["target"], "Interval": "%ds" % CHECK_INTERVAL_S}
+    for number in run.added(100):
+        run.call("PUT", "/agent/service/register", {"Name": "task-%d" % number, "Check": check})
+    path = "/health/node/" + run.agent.name
+
+    def have_run():
+        time.sleep(1)
+        return sum(one["Status"] == "passing" for one in run.call("GET", path)) > 100 * run.size
+
+    wait_for("the checks", have_run, 120)
+
+
+def tcp_check_us_each(run):
+    """Yields the client agent's CPU time for each connection, including its idle cost."""
+    while True:
+        start, connections = cpu_ms(run.agent), run.kept["connections"]
+        time.sleep(CHECK_INTERVAL_S)
+        yield (cpu_ms(run.agent) - start) * 1000 / (run.kept["connections"] - connections)
+
+
 AGENT_ROWS = {
     "agent_bytes": bytes_each(3),
     "agents_idle_ms_per_s": idle(5),
@@ -106,5 +144,10 @@ PARTS = {
         "100 services with a TTL check on the client agent. The CPU time includes that agent's.",
         fill_local,
         LOCAL_ROWS,
+    ),
+    "checks": Part(
+        "100 services with a TCP check on the client agent.",
+        fill_checks,
+        {"tcp_check_us_each": tcp_check_us_each},
     ),
 }

@@ -1,9 +1,14 @@
 """The parts of the benchmark `growth` that fill the catalog."""
+import contextlib
 import ipaddress
+import itertools
+import statistics
 import time
 
 from growth_records import address_of, check, host, instance_records, node_records, where
 from growth_run import (
+    REACTION_S,
+    Client,
     Part,
     bytes_each,
     describe,
@@ -92,6 +97,39 @@ def node_comes_and_goes(run):
     body = {"Node": "new", "Address": "10.9.9.9", "Service": {"Service": LARGE}}
     run.call("PUT", "/catalog/register", body)
     run.call("PUT", "/catalog/deregister", {"Node": "new"})
+
+
+def node_with_meta_comes_and_goes(run):
+    meta = {"name%d" % number: "value%d" % number for number in range(5)}
+    run.call("PUT", "/catalog/register", {"Node": "new", "Address": "10.9.9.9", "NodeMeta": meta})
+    run.call("PUT", "/catalog/deregister", {"Node": "new"})
+
+
+def filtered_watchers(run):
+    """100 watchers of one service have different filters, and one change concerns them all."""
+    expression = "Node.Meta.rack == r1 and Service.Port != %d"
+    paths = {
+        Client(run.agent): "/health/service/web-15?stale&passing&" + where(expression % number)
+        for number in range(100)
+    }
+    statuses = itertools.cycle((("critical", 0), ("passing", 1)))
+
+    def change():
+        status, length = next(statuses)
+        register_check(run, check(host(15), "web-15", status))
+        for client, path in paths.items():
+            assert len(client.receive()) == length
+            client.send("GET", "%s&index=%s" % (path, client.index))
+        time.sleep(REACTION_S)
+
+    with contextlib.ExitStack() as stack:
+        for client, path in paths.items():
+            stack.callback(client.connection.close)
+            client("GET", path)
+            client.send("GET", "%s&index=%s" % (path, client.index))
+        time.sleep(REACTION_S)
+        while True:
+            yield statistics.mean(run.cost(change, run.server, run.agent) for _ in range(2))
 
 
 def change_output(run):
@@ -186,7 +224,8 @@ CATALOG_ROWS = {
     "service_checks": get("/health/checks/small", 10),
     "critical_checks": get("/health/state/critical", 1),
     "service_names": get("/catalog/services", 103),
-    "service_names_by_meta": get("/catalog/services?node-meta=rack:r0", 12),
+    "service_names_by_meta": get("/catalog/services?node-meta=rack:r0", 12, with_agent=True),
+    "nodes_by_meta": get("/catalog/nodes?node-meta=rack:r0", 10, with_agent=True),
     "service_names_by_filter": get("/catalog/services?" + where("canary in ServiceTags"), 1),
     "nodes_by_filter": get("/catalog/nodes?" + where("Meta.rack == r0"), 10),
     "large_by_tag": get("/health/service/%s?tag=canary" % LARGE, 10),
@@ -201,13 +240,16 @@ CATALOG_ROWS = {
     "passing_checks_us_each": get("/health/state/passing", 1, each=4000),
     "nodes_us_each": get("/catalog/nodes", 2, each=1000),
     "status": only_proconsul(describe("/operator/status?stale")),
+    "overview": only_proconsul(describe("/internal/ui/catalog-overview")),
     "node_comes_and_goes": repeat(node_comes_and_goes),
+    "node_with_meta_comes_and_goes": repeat(node_with_meta_comes_and_goes),
     "instance_comes_and_goes": repeat(come_and_go(host(30))),
     "instance_changes": repeat(change_port),
     "check_changes": repeat(flip(host(20), LARGE), 2),
     "check_output_changes": repeat(change_output),
     "critical_checks_watched": watched("/health/state/critical", change_output),
     "service_names_watched": watched("/catalog/services", change_port),
+    "filtered_watchers": filtered_watchers,
     "dns_tag": repeat(look_up("canary." + LARGE)),
     "dns_large_changing": after(node_comes_and_goes, look_up(LARGE)),
     "dns_reverse_changing": after(come_and_go(host(30)), look_up_address),

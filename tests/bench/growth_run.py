@@ -10,6 +10,7 @@ import json
 import mmap
 import os
 import pathlib
+import resource
 import select
 import socket
 import statistics
@@ -22,11 +23,11 @@ import dns.message
 
 import machine
 from growth_report import comparable_length
-from harness import PATIENT, Site, acl, sandbox
+from harness import PATIENT, Site, acl, run_program, sandbox
 from harness.sources import is_proconsul
 from harness.topics.watchers import cpu_ms
 
-SETTINGS = acl.settings(dict.fromkeys(("initial_management", "agent", "default"), acl.MASTER)) | {
+SETTINGS = acl.settings(dict.fromkeys(("master", "agent", "default"), acl.MASTER)) | {
     "limits": {"http_max_conns_per_client": 4000},
     "log_level": "warn",
     "disable_coordinates": True,
@@ -34,7 +35,7 @@ SETTINGS = acl.settings(dict.fromkeys(("initial_management", "agent", "default")
 }
 ROUND_S = 0.15  # A round repeats its work for about this time.
 REACTION_S = 0.3  # Reactions to changes that are this far apart do not merge.
-TRANSACTION_OPERATIONS = 120
+TRANSACTION_OPERATIONS = 60  # Consul 1.8 allows 64.
 
 # `store` describes the size 1. fill(run) grows the store from run.before to run.size.
 # With `restarts`, a row kills the server and starts it again.
@@ -93,7 +94,8 @@ class Run:
             self.server.preload(shim, STEP_SHIM_FILE=str(record))
         stack.enter_context(self.site)
         stack.callback(self.kill)
-        self.agent = self.site.start_agent()
+        self.agent = self.site.start_agent(settled=False)
+        self.site.settle()
         self.serial = itertools.count(10000)  # Equally long numbers give equally long responses.
         self.kept = {}  # what a part's filling leaves for its rows
         self.idle = {}  # {agent: CPU time in ms/s}
@@ -139,6 +141,15 @@ class Run:
         work()
         idle = sum(self.idle.get(agent, 0) for agent in agents) * (time.monotonic() - began)
         return max(cpu_ms(*agents) - start - idle, 0.001)
+
+    def command_ms(self, *words):
+        """Runs a command of the program against the client agent, and returns its CPU time."""
+        address = "%s:%d" % self.agent.endpoint()
+        env = os.environ | {"CONSUL_HTTP_ADDR": address, "CONSUL_HTTP_TOKEN": acl.MASTER}
+        start = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+        done = run_program([self.site.binary, *words], env=env)
+        assert done.returncode == 0, (words, done.stdout[-300:], done.stderr[-300:])
+        return 1000 * (sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - start)
 
     def take_step_ms(self):
         """Returns the longest step since the last call, or None for Consul."""
@@ -254,6 +265,16 @@ def only_proconsul(row):
             yield from row(run)
 
     return wrapped
+
+
+def with_command(command, row):
+    """Returns a row that only the releases of Proconsul with this command have."""
+
+    def wrapped(run):
+        if " %s " % command in run_program([run.site.binary, *command.split(), "-h"]).stdout:
+            yield from row(run)
+
+    return only_proconsul(wrapped)
 
 
 def watched(path, change):

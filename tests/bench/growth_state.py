@@ -4,11 +4,31 @@ import random
 import time
 
 from growth_catalog import flip
-from growth_records import address_of, host, instance_records, key, node_records, uuid_of, where
-from growth_run import Client, Part, bytes_each, describe, get, idle, only_proconsul, repeat
+from growth_records import (
+    address_of,
+    check,
+    host,
+    instance_records,
+    key,
+    node_records,
+    uuid_of,
+    where,
+)
+from growth_run import (
+    Client,
+    Part,
+    bytes_each,
+    describe,
+    get,
+    idle,
+    only_proconsul,
+    repeat,
+    with_command,
+)
 from harness import wait_for
 
 SESSION = {"Name": "worker", "Node": "crowded", "NodeChecks": [], "TTL": "1h", "Behavior": "delete"}
+DEPENDENT = {"NodeChecks": ["service:worker"]}
 READ_KEYS = {"Name": "read", "Rules": 'key_prefix "" { policy = "read" }'}
 
 
@@ -31,14 +51,15 @@ def put(run):
 def fill_sessions(run):
     if not run.before:
         run.transact(node_records("crowded", 0) + node_records("other", 1))
+        run.transact(instance_records("crowded", "worker"))
         run.session(Node="other", TTL="1h")
-    sessions = create_sessions(run, [SESSION for _ in run.added(500)])
+    sessions = create_sessions(run, [SESSION | DEPENDENT for _ in run.added(1000)])
     run.transact(key("locks/" + session, verb="lock", Session=session) for session in sessions)
     run.kept["sessions"] = sessions
 
 
 def session_comes_and_goes(run):
-    run.call("PUT", "/session/destroy/" + run.session(Node="crowded", TTL="1h"))
+    run.call("PUT", "/session/destroy/" + run.session(Node="crowded", TTL="1h", **DEPENDENT))
 
 
 def on_session(method, verb):
@@ -103,8 +124,12 @@ def fill_acl(run):
         run.kept["read"] = run.call("PUT", "/acl/policy", READ_KEYS)["ID"]
         run.kept["rare"] = run.call("PUT", "/acl/policy", {"Name": "rare", "Rules": ""})["ID"]
         run.kept["tokens"] = []
-        run.call("PUT", "/acl/token", {"Policies": [{"ID": run.kept["rare"]}]})
+        links = {"Policies": [{"ID": run.kept["rare"]}]}
+        run.kept["role"] = run.call("PUT", "/acl/role", links | {"Name": "rare"})["ID"]
+        run.call("PUT", "/acl/token", links | {"Roles": [{"ID": run.kept["role"]}]})
         run.call("PUT", "/kv/one", b"1")
+    links = {"Policies": [{"ID": run.kept["read"]}]}
+    run.put_all("/acl/role", [links | {"Name": "role-%d" % number} for number in run.added(200)])
     run.kept["tokens"] += run.put_all("/acl/token", [token_body(run) for _ in run.added(500)])
     run.kept["secrets"] = itertools.cycle([token["SecretID"] for token in run.kept["tokens"]])
 
@@ -118,8 +143,11 @@ def token_read(run):
     assert run.call("GET", "/acl/token/" + run.kept["tokens"][0]["AccessorID"])
 
 
-def tokens_by_policy(run):
-    assert len(run.call("GET", "/acl/tokens?policy=" + run.kept["rare"])) == 1
+def by_link(query, target):
+    def work(run):
+        assert len(run.call("GET", "/acl/%s=%s" % (query, run.kept[target]))) == 1
+
+    return repeat(work, with_agent=True)
 
 
 def policy_update(run):
@@ -165,15 +193,15 @@ def cluster_records(run, cluster):
         yield from member_records(run, member, role)
 
 
-def fill_patroni(run):
-    members = run.added(300)
+def fill_patroni(run, count=100):
+    members = run.added(3 * count)
     run.transact(record for member in members for record in node_records(host(member), member))
     bodies = [
         SESSION | {"LockDelay": "0s", "Node": host(n), "Name": "pg%d-%s" % (n // 3, host(n))}
         for n in members
     ]
     run.kept.setdefault("sessions", []).extend(create_sessions(run, bodies))
-    run.transact(record for cluster in run.added(100) for record in cluster_records(run, cluster))
+    run.transact(record for cluster in run.added(count) for record in cluster_records(run, cluster))
 
 
 def patroni_cycle(run):
@@ -185,12 +213,67 @@ def patroni_cycle(run):
     run.call("PUT", "/kv/service/pg1/status", {"optime": position})
 
 
-def switch_over_and_back(run):
-    for old, new in ((6, 7), (7, 6)):
-        run.call("DELETE", "/kv/service/pg2/leader")
-        path = "/kv/service/pg2/leader?acquire=" + run.kept["sessions"][new]
-        run.call("PUT", path, host(new).encode())
+def switch_over_and_back(run, cluster=2):
+    path = "/kv/service/pg%d/leader" % cluster
+    for old, new in itertools.permutations((3 * cluster, 3 * cluster + 1)):
+        run.call("DELETE", path)
+        run.call("PUT", "%s?acquire=%s" % (path, run.kept["sessions"][new]), host(new).encode())
         run.transact([*member_records(run, old, "replica"), *member_records(run, new, "primary")])
+
+
+def fill_history(run):
+    """A replica's check in each of the first 20 clusters fails and recovers 1,500 times."""
+    fill_patroni(run, 20)
+    run.transact(
+        ("Check", {"Check": check(host(n), "pg%d/%s" % (n // 3, host(n)), status)})
+        for status in ("critical", "passing") * 1500
+        for n in range(2, 60, 3)
+    )
+
+
+def history_complete_s(run):
+    """Yields the time after two switchovers in every cluster until `status` describes the last."""
+
+    def is_complete():
+        (last,) = run.call("GET", "/operator/status?cluster=pg%d" % (20 * run.size - 1))["Clusters"]
+        return "Published" in (last.get("LastChange") or {})
+
+    while True:
+        for cluster in range(20 * run.size):
+            switch_over_and_back(run, cluster)
+        began = time.monotonic()
+        while not is_complete():
+            assert time.monotonic() < began + 600, "the history stays incomplete"
+            time.sleep(1)  # Each request also advances the history.
+        yield time.monotonic() - began
+
+
+def delete_tree(pattern):
+    """Returns a row for the deletion of 1,000 keys for each size, in µs for each key."""
+
+    def row(run):
+        path = "/kv/%s?recurse" % pattern.partition("%")[0]
+        while True:
+            run.transact(key(pattern % number) for number in range(1000 * run.size))
+            run.take_step_ms()
+            yield run.cost(lambda: run.call("DELETE", path)) / run.size
+
+    return row
+
+
+def change_config(run):
+    """Writes a configuration of about 1 KB for each size, in which one setting changes."""
+    parameters = {"extension.setting_%d" % number: "on" for number in range(30 * run.size)}
+    config = {"ttl": 30, "postgresql": {"parameters": parameters | {"work_mem": next(run.serial)}}}
+    run.call("PUT", "/kv/service/pg3/config", config)
+
+
+def kv_history(run):
+    """Yields the CPU time of the command, for 20 versions."""
+    for _ in range(20):
+        change_config(run)
+    while True:
+        yield run.command_ms("kv", "history", "service/pg3/config")
 
 
 def clusters(query, length):
@@ -209,13 +292,13 @@ KEY_ROWS = {
     "queue": get("/kv/queue/?recurse", 1),
 }
 SESSION_ROWS = {
-    "session_bytes": bytes_each(500),
+    "session_bytes": bytes_each(1000),
     "session_comes_and_goes": repeat(session_comes_and_goes),
     "session_renew": on_session("PUT", "renew"),
     "session_info": on_session("GET", "info"),
     "session_node": get("/session/node/other", 1),
-    "session_list_us_each": get("/session/list", 1, each=500),
-    "session_node_check_changes": repeat(flip("crowded"), 2),
+    "session_list_us_each": get("/session/list", 1, each=1000),
+    "session_node_check_changes": repeat(flip("crowded"), 2, with_agent=True),
     "lock_waiter_each": lock_waiter_each,
     "session_expiry_each": session_expiry_each,
 }
@@ -224,7 +307,9 @@ ACL_ROWS = {
     "token_bytes": bytes_each(500),
     "token_comes_and_goes": repeat(token_comes_and_goes),
     "token_read": repeat(token_read),
-    "tokens_by_policy": repeat(tokens_by_policy),
+    "tokens_by_policy": by_link("tokens?policy", "rare"),
+    "tokens_by_role": by_link("tokens?role", "role"),
+    "roles_by_policy": by_link("roles?policy", "rare"),
     "tokens_us_each": get("/acl/tokens", 3, each=500),
     "policy_update": repeat(policy_update),
     "get_with_each_token": repeat(get_with_each_token),
@@ -248,14 +333,24 @@ PATRONI_ROWS = {
     # Each program does equally many switchovers, because they fill the journal.
     "patroni_switchover": repeat(switch_over_and_back, 2, most=1),
 } | {name: only_proconsul(row) for name, row in OPERATOR_ROWS.items()}
+HISTORY_ROWS = {
+    "history_complete_s": only_proconsul(history_complete_s),
+    "put_beside_clusters": repeat(put),
+    "config_changes": repeat(change_config),
+    "tree_delete_us_each": delete_tree("tree/%d"),
+    "deep_tree_delete_us_each": delete_tree("service/deep/%d" + "/directory" * 10 + "/key"),
+    "kv_history": with_command("kv history", kv_history),
+}
 PARTS = {
     "keys": Part("10,000 keys in ten folders, and 1,000 deleted in a queue.", fill_keys, KEY_ROWS),
     "sessions": Part(
-        "500 sessions with a lock each, on one node. 20 clients wait for one lock.",
+        "1,000 sessions on one node, with a lock each and one common check. 20 clients wait for"
+        " one lock.",
         fill_sessions,
         SESSION_ROWS,
     ),
     "parked": Part("200 blocking queries.", fill_parked, PARKED_ROWS),
-    "acl": Part("500 tokens.", fill_acl, ACL_ROWS),
+    "acl": Part("500 tokens and 200 roles.", fill_acl, ACL_ROWS),
     "patroni": Part("100 Patroni clusters of three members.", fill_patroni, PATRONI_ROWS),
+    "history": Part("20 Patroni clusters, and a full journal.", fill_history, HISTORY_ROWS),
 }

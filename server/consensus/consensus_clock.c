@@ -118,14 +118,17 @@ void consensus_clock_announce(struct consensus *consensus, raft_id to)
 
 void consensus_on_clock(struct consensus *consensus, raft_id from, struct slice payload)
 {
-    enum { AGREEMENT_MS = 500 };
+    enum { AGREEMENT_MS = 500, APART_MS = 1000 };
     struct consensus_loop *loop = &consensus->loop;
     struct reader it = reader_from(payload);
     const uint64_t wall_ms = reader_u64(&it);
 
-    if (it.failed || wall_ms > INT64_MAX / 2 || from != consensus->leader) {
+    /* Two messages that have waited in one queue would agree, and both show too early a time. */
+    if (it.failed || wall_ms > INT64_MAX / 2 || from != consensus->leader ||
+        duration_since_ms(loop->wall_heard_at_ms, consensus_now_ms(consensus)) < APART_MS) {
         return;
     }
+    loop->wall_heard_at_ms = consensus_now_ms(consensus);
     const int64_t heard_ms = clock_ahead_of_uptime_ms(wall_ms);
 
     /* A message that has been delayed shows too early a time, and disagrees with the last one. */

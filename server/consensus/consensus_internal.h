@@ -128,6 +128,7 @@ struct consensus_loop {
     /* By how much the leader's wall clock, which dates the journal, is ahead of this machine's
      * uptime: as far as that is confirmed, and by the last MESSAGE_CLOCK. Each is 0 if unknown. */
     int64_t wall_ahead_ms, wall_heard_ms;
+    uint64_t wall_heard_at_ms; /* when that message arrived */
 };
 
 /* State that the thread writing the Raft log reports to the event loop. Only consensus_loop.c,

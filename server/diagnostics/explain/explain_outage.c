@@ -460,13 +460,22 @@ static bool jump_divides(const struct explain_case *found, const struct explain_
             !explain_is_after(min_u64(jump->since_ms, jump->time_ms), outage->writable.ms));
 }
 
-static void find_jump(const struct explain_case *found, struct explain_outage *outage)
+/* Only the nearest jump on each side has a time that can be compared with the outage's. */
+static bool has_jump(const struct explain_case *found, const struct explain_outage *outage)
 {
+    bool earlier = false;
+
     for (const struct clue *clue = found->clues;
          clue < found->clues + found->clue_count && clue->id < found->next_end_id; clue++) {
-        outage->clock_jumped |= clue->kind == JOURNAL_CLOCK_JUMPED &&
-                                clue->id > found->promoted_id && jump_divides(found, outage, clue);
+        if (clue->kind != JOURNAL_CLOCK_JUMPED || clue->id <= found->promoted_id) {
+            continue;
+        }
+        if (clue->id > found->entry.id) {
+            return earlier || jump_divides(found, outage, clue);
+        }
+        earlier = jump_divides(found, outage, clue);
     }
+    return earlier;
 }
 
 struct explain_outage explain_outage(const struct explain_case *found)
@@ -510,7 +519,7 @@ struct explain_outage explain_outage(const struct explain_case *found)
     outage.rebooted &= retaken && outage.stopped_ms != 0;
     keep_earliest(&outage.stopped_ms,
                   outage.rebooted && outage.stopped_ms >= end->time_ms ? outage.silent_ms : 0);
-    find_jump(found, &outage);
+    outage.clock_jumped = has_jump(found, &outage);
     buffer_deinit(&service);
     return outage;
 }

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness import BINARY, Site, acl, wait_for
+from harness import Site, acl, wait_for
 from harness.topics import watchers
 from harness.topics.watchers import Watcher, sent_bytes
 
@@ -76,7 +76,7 @@ class Crowd:
             agent = dice.choice(agents)
             client = Watcher(agent, path, dice.choice(tokens))
             client.headers["Accept-Encoding"] = dice.choice(("gzip", "identity"))
-            if agent.binary == BINARY and dice.random() < 0.2:
+            if dice.random() < 0.2:
                 client.headers[HEADER] = "1"  # The agent's own header must take precedence.
             with agent.as_client():
                 client.connection.connect()

@@ -96,9 +96,10 @@ def update_generated_files(site):
 
 
 def assert_level(site, level):
+    """A server updates the metric a moment after the level has risen."""
+    pattern = r'"Value": %d\b' % level
     for host in site.of("server"):
-        shown = wait_for("the metric", lambda: host.attempt(step("level")).stdout)
-        assert re.search(r'"Value": %d\b' % level, shown)
+        wait_for("the level", lambda: re.search(pattern, host.attempt(step("level")).stdout))
 
 
 @each_release

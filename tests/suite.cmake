@@ -65,17 +65,17 @@ proconsul_test(tidy analysis COST 500
 set(PRIVILEGED "^test_server_(resolve|relay_outage)$")
 # These tests compute for too long in the default tests' build, which is not optimized.
 string(CONCAT BULKY "^test_(state_(cost|interrupts)|"
-                    "server_(agent_store|consensus_share|http_(chunks|gzip|listing)))$")
+                    "server_(agent_store|consensus_quota|http_(chunks|gzip|listing)))$")
 set(THREADED "^test_(wal|kv_store|dns|server)")
 # These tests add no threads to those of the others. They are slow under ThreadSanitizer, or start
 # threads after a fork, which it does not support.
 string(CONCAT NOT_UNDER_TSAN "^test_(dns_(cache|classes|primary|resolver)|wal_damage|"
                              "server_(http_(gzip|listing|stream)|repair|mirror_feed|"
-                             "consensus_(share|unknown)))$")
+                             "consensus_(quota|unknown)))$")
 # These tests compute for so long under ASan that CI has no time to repeat them.
 string(CONCAT SLOW_UNDER_ASAN "^test_(dns_(cache|classes|mirror|primary|resolver)|patroni_index|"
                               "wal_damage|state_(authorize|interrupts|journal|limit|random)|"
-                              "server_(agent_store|consensus_share|doubt_rule|mirror|repair)|"
+                              "server_(agent_store|consensus_quota|doubt_rule|mirror|repair)|"
                               "server_(http_(gzip|listing|stream)|mirror_feed|snapshot))$")
 foreach(path IN LISTS UNIT_TESTS)
   get_filename_component(name ${path} NAME_WE)

@@ -14,8 +14,8 @@
 #include "server/consensus/consensus_pace.h"
 #include "server/consensus/consensus_pass.h"
 #include "server/consensus/consensus_queue.h"
+#include "server/consensus/consensus_quota.h"
 #include "server/consensus/consensus_refusal.h"
-#include "server/consensus/consensus_share.h"
 #include "server/consensus/membership/consensus_autopilot.h"
 #include "server/consensus/membership/consensus_cluster.h"
 #include "server/consensus/membership/consensus_feature_level.h"
@@ -59,7 +59,7 @@ static void append_hold_remote(struct consensus *consensus,
 
     proposal->from = batch->from;
     proposal->request = batch->request;
-    consensus_share_hold(consensus, proposal);
+    consensus_quota_hold(consensus, proposal);
     consensus_wake(consensus);
 }
 
@@ -92,7 +92,7 @@ static void append_receive(struct consensus *consensus, struct consensus_remote_
         append_respond_remote(consensus, &batch, MESSAGE_FAILED, refusal, 0, 0);
         return;
     }
-    if (!admitted && !consensus_share_admit_batch(consensus, commands, batch.count)) {
+    if (!admitted && !consensus_quota_admit_batch(consensus, commands, batch.count)) {
         append_hold_remote(consensus, &batch, commands);
         return;
     }

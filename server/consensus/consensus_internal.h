@@ -36,9 +36,9 @@
 #include "server/consensus/consensus_metrics.h"
 #include "server/consensus/consensus_pace.h"
 #include "server/consensus/consensus_pass.h"
+#include "server/consensus/consensus_quota.h"
 #include "server/consensus/consensus_read.h"
 #include "server/consensus/consensus_session.h"
-#include "server/consensus/consensus_share.h"
 #include "server/consensus/consensus_succession.h"
 #include "server/consensus/consensus_write.h"
 #include "server/consensus/membership/consensus_autopilot.h"
@@ -172,7 +172,7 @@ struct consensus {
      * tests/lint/check_includes.py verifies this. */
     struct consensus_writes writes;          /* consensus_{queue,write}.c */
     struct consensus_appends appends;        /* consensus_append.c */
-    struct consensus_shares shares;          /* consensus_share.c */
+    struct consensus_quotas quotas;          /* consensus_quota.c */
     struct consensus_reads reads;            /* consensus_read.c */
     struct consensus_apply apply;            /* consensus_apply.c */
     struct consensus_pass pass;              /* consensus_pass.c */

@@ -138,7 +138,7 @@ uint64_t consensus_pass_waited_ms(const struct consensus *consensus, uint64_t st
 
 /* --- passing --- */
 
-static bool pass_entries_spare(struct consensus *consensus, struct scope_proof *proof,
+static bool pass_entries_spare(struct consensus *consensus, struct read_proof *proof,
                                raft_index last)
 {
     for (raft_index index = consensus->apply.index + 1; index <= last; index++) {
@@ -147,18 +147,17 @@ static bool pass_entries_spare(struct consensus *consensus, struct scope_proof *
         /* Raft's own entries do not change the state. */
         if (!consensus_log_entry(consensus, index, &entry) ||
             (entry.type == RAFT_ENTRY_COMMAND &&
-             !scope_proof_add(proof, slice_from(entry.data, entry.size)))) {
+             !read_proof_add(proof, slice_from(entry.data, entry.size)))) {
             return false;
         }
     }
     return true;
 }
 
-bool consensus_pass_allows(struct consensus *consensus, struct command_scope scope,
-                           raft_index index)
+bool consensus_pass_allows(struct consensus *consensus, struct read_set set, raft_index index)
 {
     const bool has_tokens = (consensus_acl_restrictions(consensus) & ACL_RESTRICTS_TOKENS) != 0;
-    struct scope_proof proof;
+    struct read_proof proof;
     struct store_txn txn;
     uint64_t stored_term, stored_index;
 
@@ -170,10 +169,10 @@ bool consensus_pass_allows(struct consensus *consensus, struct command_scope sco
     store_read_begin(consensus->store, &txn);
     /* The worker may have committed its entry just now. The read is then served in a moment. */
     store_applied_get(&txn, &stored_term, &stored_index);
-    const bool allows = scope_proof_begin(&proof, &txn, scope) &&
+    const bool allows = read_proof_begin(&proof, &txn, set) &&
                         stored_index == consensus->apply.index &&
                         pass_entries_spare(consensus, &proof, index);
 
-    scope_proof_end(&proof);
+    read_proof_end(&proof);
     return store_read_end(&txn) == STORE_OK && allows;
 }

@@ -38,10 +38,9 @@ bool consensus_pass_keeps_up(const struct consensus *consensus, uint64_t now_ms)
  */
 uint64_t consensus_pass_waited_ms(const struct consensus *consensus, uint64_t start_ms,
                                   uint64_t now_ms);
-/* Returns true if no entry up to the committed `index` can change `scope` or a token. The store
- * then already has the result that a read of `scope` would have at that index. Call it only while
+/* Returns true if no entry up to the committed `index` can change `set` or a token. The store
+ * then already has the result that a read of `set` would have at that index. Call it only while
  * the worker applies an entry. */
-bool consensus_pass_allows(struct consensus *consensus, struct command_scope scope,
-                           raft_index index);
+bool consensus_pass_allows(struct consensus *consensus, struct read_set set, raft_index index);
 
 #endif

@@ -9,7 +9,7 @@
 #include <string.h>
 
 #include "server/consensus/consensus_internal.h"
-#include "server/consensus/consensus_share.h"
+#include "server/consensus/consensus_quota.h"
 #include "server/consensus/consensus_write.h"
 
 void consensus_queue_add(struct consensus *consensus, struct consensus_proposal *proposal)
@@ -30,7 +30,7 @@ struct consensus_proposal *consensus_queue_new(struct consensus *consensus, stru
     }
     proposal->done = NULL;
     proposal->sender = 0;
-    proposal->share = NULL;
+    proposal->quota = NULL;
     proposal->cost_us = 0;
     proposal->from = 0;
     proposal->state = PROPOSAL_UNLISTED;
@@ -53,7 +53,7 @@ struct consensus_proposal *consensus_queue_new(struct consensus *consensus, stru
 void consensus_queue_begin(struct consensus *consensus, struct consensus_proposal *proposal)
 {
     if (proposal->sender != 0 && !proposal->malformed) {
-        consensus_share_hold(consensus, proposal);
+        consensus_quota_hold(consensus, proposal);
     } else {
         consensus_queue_add(consensus, proposal);
     }
@@ -80,7 +80,7 @@ void consensus_propose(struct consensus *consensus, struct slice command,
 void consensus_queue_remove(struct consensus *consensus, struct consensus_proposal *proposal)
 {
     if (proposal->state == PROPOSAL_HELD) {
-        consensus_share_take(consensus, proposal);
+        consensus_quota_take(consensus, proposal);
         return;
     }
     assert(proposal->state == PROPOSAL_QUEUED);

@@ -126,11 +126,11 @@ static bool read_submit_core(struct consensus *consensus, raft_id from, uint64_t
 void consensus_read(struct consensus *consensus, struct consensus_read *read,
                     enum consensus_consistency consistency, consensus_read_done done, void *context)
 {
-    consensus_read_within(consensus, read, consistency, (struct command_scope){0}, done, context);
+    consensus_read_within(consensus, read, consistency, (struct read_set){0}, done, context);
 }
 
 void consensus_read_within(struct consensus *consensus, struct consensus_read *read,
-                           enum consensus_consistency consistency, struct command_scope scope,
+                           enum consensus_consistency consistency, struct read_set set,
                            consensus_read_done done, void *context)
 {
     /* Consul also waits for a leader if it has had none since its start. */
@@ -156,7 +156,7 @@ void consensus_read_within(struct consensus *consensus, struct consensus_read *r
         read_finish(consensus, read, CONSENSUS_OK);
         return;
     }
-    read->scope = scope;
+    read->set = set;
     read->stopped_by = 0;
     read->dropped = false;
     read->start_ms = consensus_now_ms(consensus);
@@ -260,14 +260,14 @@ static void read_pass(struct consensus *consensus)
          read = TAILQ_NEXT(read, entry)) {
         if (read->state != READ_WAITING || read->index < slow_index ||
             read->index > raft_commit_index(consensus->raft) || read->stopped_by == slow_index ||
-            (read->scope.session == NULL && read->scope.prefix.size == 0)) {
+            (read->set.session == NULL && read->set.prefix.size == 0)) {
             continue;
         }
         if (tested++ == READ_PASSES_MAX) {
             consensus_wake(consensus);
             return;
         }
-        if (consensus_pass_allows(consensus, read->scope, read->index)) {
+        if (consensus_pass_allows(consensus, read->set, read->index)) {
             read->index = consensus->apply.index;
         } else {
             read->stopped_by = slow_index;

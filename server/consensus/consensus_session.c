@@ -481,7 +481,7 @@ void consensus_on_renew(struct consensus *consensus, raft_id from, struct slice 
     /* A renewal needs the same guarantees as a read: this server must still be the leader and must
      * have applied every committed entry that could end the session. */
     consensus_read_within(consensus, &remote->read, CONSENSUS_DEFAULT,
-                          (struct command_scope){.session = &remote->id}, session_on_remote_read,
+                          (struct read_set){.session = &remote->id}, session_on_remote_read,
                           remote);
 }
 
@@ -642,8 +642,7 @@ static void session_renew_locally(struct consensus *consensus, struct consensus_
     TAILQ_INSERT_TAIL(&consensus->sessions.remote_renewals, local, entry);
     session_touch_early(consensus, &renewal->id, buffer_slice(&renewal->sender));
     consensus_read_within(consensus, &local->read, CONSENSUS_DEFAULT,
-                          (struct command_scope){.session = &local->id}, session_on_local_read,
-                          local);
+                          (struct read_set){.session = &local->id}, session_on_local_read, local);
 }
 
 static void session_renew_on_leader(struct consensus *consensus, struct consensus_renewal *renewal)

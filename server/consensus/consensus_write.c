@@ -16,14 +16,14 @@
 #include "server/consensus/consensus_metrics.h"
 #include "server/consensus/consensus_pass.h"
 #include "server/consensus/consensus_queue.h"
+#include "server/consensus/consensus_quota.h"
 #include "server/consensus/consensus_refusal.h"
-#include "server/consensus/consensus_share.h"
 #include "server/consensus/membership/consensus_handover.h"
 
 bool consensus_write_pending(const struct consensus *consensus)
 {
     return !TAILQ_EMPTY(&consensus->writes.queued) || !TAILQ_EMPTY(&consensus->writes.sent) ||
-           consensus->writes.logged_count > 0 || !TAILQ_EMPTY(&consensus->shares.held);
+           consensus->writes.logged_count > 0 || !TAILQ_EMPTY(&consensus->quotas.held);
 }
 
 /* Reports `error` and frees the proposal, which must not be in any list. */
@@ -32,7 +32,7 @@ static void write_fail(struct consensus *consensus, struct consensus_proposal *p
 {
     assert(proposal->state == PROPOSAL_UNLISTED);
     assert(error != CONSENSUS_OK);
-    consensus_share_end(consensus, proposal);
+    consensus_quota_end(consensus, proposal);
     if (proposal->from == 0) {
         proposal->done(proposal->context, error, NULL);
     } else if (!consensus->stopping) {
@@ -221,7 +221,7 @@ static void write_admit(struct consensus *consensus, struct consensus_proposals 
     struct consensus_proposals admitted = TAILQ_HEAD_INITIALIZER(admitted);
     struct consensus_proposal *next;
 
-    consensus_share_admit(consensus, &admitted, refused);
+    consensus_quota_admit(consensus, &admitted, refused);
     for (struct consensus_proposal *proposal = TAILQ_FIRST(&admitted); proposal != NULL;
          proposal = next) {
         next = TAILQ_NEXT(proposal, entry);
@@ -324,7 +324,7 @@ void consensus_write_skipped(struct consensus *consensus, raft_index last)
 
 void consensus_write_complete(struct consensus *consensus)
 {
-    if (!TAILQ_EMPTY(&consensus->shares.held)) {
+    if (!TAILQ_EMPTY(&consensus->quotas.held)) {
         consensus_wake(consensus); /* The leader's backlog has become smaller. */
     }
     while (!TAILQ_EMPTY(&consensus->writes.completed)) {
@@ -339,7 +339,7 @@ void consensus_write_complete(struct consensus *consensus)
             write_fail(consensus, proposal, CONSENSUS_ELOST);
             continue;
         }
-        consensus_share_end(consensus, proposal);
+        consensus_quota_end(consensus, proposal);
         if (proposal->result.unfinished) {
             /* Other writes get their turn before the next step, which has its own timeout. */
             proposal->start_ms = consensus_now_ms(consensus);
@@ -416,7 +416,7 @@ void consensus_write_sweep(struct consensus *consensus, uint64_t now_ms)
     const uint64_t hold_ms = consensus->options.rpc_hold_timeout_ms;
     struct consensus_proposal *next;
 
-    write_expire(consensus, &consensus->shares.held, now_ms);
+    write_expire(consensus, &consensus->quotas.held, now_ms);
     write_expire(consensus, &consensus->writes.queued, now_ms);
     for (struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.sent);
          proposal != NULL; proposal = next) {
@@ -455,7 +455,7 @@ static void write_drop(struct consensus *consensus, consensus_propose_done done,
                        enum consensus_error error)
 {
     struct consensus_proposals *const lists[] = {&consensus->writes.queued,
-                                                 &consensus->shares.held};
+                                                 &consensus->quotas.held};
     struct consensus_proposals dropped = TAILQ_HEAD_INITIALIZER(dropped);
     struct consensus_proposal *next;
 
@@ -489,7 +489,7 @@ void consensus_write_withdraw(struct consensus *consensus, consensus_propose_don
 void consensus_write_stop(struct consensus *consensus)
 {
     assert(consensus->stopping);
-    while (!TAILQ_EMPTY(&consensus->writes.queued) || !TAILQ_EMPTY(&consensus->shares.held)) {
+    while (!TAILQ_EMPTY(&consensus->writes.queued) || !TAILQ_EMPTY(&consensus->quotas.held)) {
         write_drop(consensus, NULL, CONSENSUS_ESTOPPED);
     }
     while (!TAILQ_EMPTY(&consensus->writes.sent)) {
@@ -517,7 +517,7 @@ bool consensus_write_init(struct consensus *consensus)
 {
     struct consensus_writes *writes = &consensus->writes;
 
-    consensus_share_init(consensus);
+    consensus_quota_init(consensus);
     TAILQ_INIT(&writes->queued);
     TAILQ_INIT(&writes->sent);
     for (size_t i = 0; i < CONSENSUS_BUCKETS; i++) {
@@ -529,6 +529,6 @@ bool consensus_write_init(struct consensus *consensus)
 
 void consensus_write_deinit(struct consensus *consensus)
 {
-    consensus_share_deinit(consensus);
+    consensus_quota_deinit(consensus);
     consensus_append_deinit(consensus);
 }

@@ -44,7 +44,7 @@ static_assert(CONSENSUS_ITERATION_COMMAND_BYTES_MAX + CONSENSUS_COMMAND_BYTES_MA
 /* Says which list holds a proposal. */
 enum consensus_proposal_state {
     PROPOSAL_UNLISTED, /* none; the proposal is about to enter a list or to be freed */
-    PROPOSAL_HELD,     /* consensus_shares.held; the others are in struct consensus_writes */
+    PROPOSAL_HELD,     /* consensus_quotas.held; the others are in struct consensus_writes */
     PROPOSAL_QUEUED,
     PROPOSAL_SENT,
     PROPOSAL_LOGGED,
@@ -59,12 +59,13 @@ struct consensus_proposal {
     consensus_propose_done done;
     void *context;
     uint64_t sender;               /* from consensus_sender, or 0 */
-    struct consensus_share *share; /* the sender's share, or NULL */
-    uint64_t cost_us; /* the last estimate of the work, which the share counts after admission */
+    struct consensus_quota *quota; /* the sender's quota, or NULL */
+    uint64_t cost_us; /* the last estimate of the work, which the quota counts after admission */
     raft_id from;     /* the follower that has forwarded the command as `request`, or 0 */
     uint64_t start_ms;
-    uint64_t start_ns; /* uv_hrtime at the start, for metrics */
-    bool malformed;    /* command_valid rejected the command */
+    uint64_t restart_ms_max; /* PROPOSAL_HELD: the sender's progress moves start_ms up to this */
+    uint64_t start_ns;       /* uv_hrtime at the start, for metrics */
+    bool malformed;          /* command_valid rejected the command */
     bool batched; /* the command was forwarded to the leader in one message with other commands */
     /* The command is forwarded on its own: the leader has refused it in a message with others, or
      * it ends a restore. */

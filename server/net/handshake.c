@@ -8,10 +8,10 @@
 #include "server/net/tcp.h"
 
 enum {
-    /* The handshakes get one more share for each such period that other work has taken, up to a
+    /* The handshakes get one more turn for each such period that other work has taken, up to a
      * maximum. They would otherwise time out on a server whose iterations are long. */
-    HANDSHAKE_SHARE_MS = 16,
-    HANDSHAKE_SHARES_MAX = 16,
+    HANDSHAKE_TURN_MS = 16,
+    HANDSHAKE_TURNS_MAX = 16,
     /* The handshakes pause for at most this long while connections arrive. */
     HANDSHAKE_YIELD_MS = 2,
 };
@@ -37,12 +37,12 @@ static size_t queue_next_port(const struct handshake_queue *queue)
     return HANDSHAKE_PORTS;
 }
 
-/* A whole share goes to one port. If the steps alone were divided, a flood of them on one port
+/* A whole turn goes to one port. If the steps alone were divided, a flood of them on one port
  * would make the other begin more handshakes than it can complete. */
-static void queue_run_share(struct handshake_queue *queue, size_t port)
+static void queue_run_turn(struct handshake_queue *queue, size_t port)
 {
-    size_t steps = HANDSHAKE_SHARE_STEPS;
-    size_t starts = HANDSHAKE_SHARE_STARTS;
+    size_t steps = HANDSHAKE_TURN_STEPS;
+    size_t starts = HANDSHAKE_TURN_STARTS;
     struct handshake *next;
 
     while (steps > 0 && (next = TAILQ_FIRST(&queue->steps[port])) != NULL) {
@@ -61,14 +61,14 @@ static void queue_run_share(struct handshake_queue *queue, size_t port)
     }
 }
 
-/* Returns how many shares the handshakes get in this iteration, after `waited_ms` of other work. */
-static size_t queue_shares(bool accepted, uint64_t waited_ms)
+/* Returns how many turns the handshakes get in this iteration, after `waited_ms` of other work. */
+static size_t queue_turns(bool accepted, uint64_t waited_ms)
 {
     /* Since version 1.45, libuv accepts only one connection in each iteration. */
     if (accepted && waited_ms < HANDSHAKE_YIELD_MS) {
         return 0;
     }
-    return (size_t)min_u64(1 + waited_ms / HANDSHAKE_SHARE_MS, HANDSHAKE_SHARES_MAX);
+    return (size_t)min_u64(1 + waited_ms / HANDSHAKE_TURN_MS, HANDSHAKE_TURNS_MAX);
 }
 
 /* Runs once in each event loop iteration while handshakes wait. */
@@ -76,18 +76,18 @@ static void queue_on_idle(uv_idle_t *idle)
 {
     struct handshake_queue *queue = idle->data;
     const uint64_t waited_ms = duration_since_ms(queue->waiting_since_ms, uv_now(idle->loop));
-    size_t shares = queue_shares(queue->accepted, waited_ms);
+    size_t turns = queue_turns(queue->accepted, waited_ms);
     size_t port;
 
     queue->accepted = false;
-    if (shares == 0) {
+    if (turns == 0) {
         return;
     }
-    for (; shares > 0 && (port = queue_next_port(queue)) != HANDSHAKE_PORTS; shares--) {
+    for (; turns > 0 && (port = queue_next_port(queue)) != HANDSHAKE_PORTS; turns--) {
         queue->next_port = (port + 1) % HANDSHAKE_PORTS;
-        queue_run_share(queue, port);
+        queue_run_turn(queue, port);
     }
-    uv_update_time(idle->loop); /* The handshakes' own time must not earn them shares. */
+    uv_update_time(idle->loop); /* The handshakes' own time must not earn them turns. */
     queue->waiting_since_ms = uv_now(idle->loop);
     if (queue_next_port(queue) == HANDSHAKE_PORTS) {
         (void)uv_idle_stop(idle); /* Cannot fail. */

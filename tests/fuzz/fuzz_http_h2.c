@@ -71,13 +71,13 @@ static void fuzz_open(struct h2_peer *peer, uint32_t window)
     struct http_conn *conn = http_conn_new(fixture.server.http);
 
     assert(conn != NULL);
-    assert(client.count == 1 && client.shares[HTTP_SHARE_GENERAL] == 0);
-    assert(client.shares[HTTP_SHARE_WATCH] == 0);
+    assert(client.count == 1 && client.quotas[HTTP_QUOTA_GENERAL] == 0);
+    assert(client.quotas[HTTP_QUOTA_WATCH] == 0);
     peer_open(peer, &fixture.loop, window, &conn->stream, &http_stream_handlers, conn);
     conn->client = &client;
-    conn->share = HTTP_SHARE_GENERAL;
+    conn->quota = HTTP_QUOTA_GENERAL;
     client.count++;
-    client.shares[HTTP_SHARE_GENERAL]++;
+    client.quotas[HTTP_QUOTA_GENERAL]++;
     http_h2_take(conn);
 }
 

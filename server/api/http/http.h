@@ -11,7 +11,7 @@
  *
  * If the client disconnects before the response, the server cancels the request and calls on_cancel
  * if it is set. The request is freed once every pending operation (http_read_start,
- * http_write_start, http_request_hold) has finished. A handler that waits for an event of its own
+ * http_write_start, http_request_pin) has finished. A handler that waits for an event of its own
  * has two choices. It can set on_cancel and drop its pointer to the request there, or it can
  * respond as usual, in which case the response is discarded. */
 
@@ -355,7 +355,7 @@ struct http_request {
     struct filter *filter;
     const struct listing_source *listing; /* What the handler lists with listing_start. */
     /* The memory of `filter` and `state`, which counts against the peer's budget. */
-    uint32_t held_bytes;
+    uint32_t owned_bytes;
     /* Storage for the handler: the ID of the object that the request creates or refers to. */
     struct uuid id;
     /* The session handler sets this flag when it rejects a session's TTL. It stays set for later
@@ -422,14 +422,14 @@ void http_request_step(struct http_request *request, void (*step)(struct http_re
 void http_request_continue(struct http_request *request, size_t bytes,
                            void (*step)(struct http_request *request));
 /* Keeps the request allocated, even if it is cancelled, while other code (such as a pending
- * proposal) points to it. Each call must be paired with http_request_release. */
-void http_request_hold(struct http_request *request);
-/* Releases one hold. Returns true if the caller still has to respond. Returns false if the request
+ * proposal) points to it. Each call must be paired with http_request_unpin. */
+void http_request_pin(struct http_request *request);
+/* Removes one pin. Returns true if the caller still has to respond. Returns false if the request
  * was cancelled, in which case the caller must not use it again. */
-bool http_request_release(struct http_request *request);
+bool http_request_unpin(struct http_request *request);
 /* Protects the connection while a request is completed from a callback outside its handler. Until
  * the matching http_conn_leave, the connection is not freed and does not start its next request.
- * Call it before responding, and before http_request_release. Calls may nest. */
+ * Call it before responding, and before http_request_unpin. Calls may nest. */
 void http_conn_enter(struct http_conn *conn);
 /* Ends a section that http_conn_enter began. The outermost call processes any pipelined requests
  * and may free the connection. */
@@ -726,8 +726,8 @@ struct buffer *http_command(struct http_request *request);
 struct journal_entry http_journal_origin(const struct http_request *request);
 /* Authorizes `command` with command_authorize, validates it with validate_command, and proposes a
  * copy of it to Raft. If a check fails, responds (with 403 for a denial and 400 for an invalid
- * command) and returns false. Otherwise holds the request, and later calls `done` with the request
- * as its context. `done` must release the request and respond.
+ * command) and returns false. Otherwise pins the request, and later calls `done` with the request
+ * as its context. `done` must unpin the request and respond.
  *
  * `done` never sees COMMAND_OUTDATED, because the command is then authorized and proposed again. If
  * that fails, this module responds itself and does not call `done`. */

@@ -9,16 +9,16 @@
 /* --- http_quota.c --- */
 /* Counts a new connection against its client's limit, and starts, queues or refuses it. */
 void http_quota_admit(struct http_conn *conn);
-/* Starts or refuses a connection that has waited in HTTP_SHARE_QUEUED for too long. */
+/* Starts or refuses a connection that has waited in HTTP_QUOTA_QUEUED for too long. */
 void http_quota_end_wait(struct http_conn *conn);
 /* Notes the status of the response to the connection's request, which may protect its slot. */
 void http_quota_note_response(struct http_conn *conn, int status);
-/* Moves the connection to the share that its new request needs. If that share is full, responds
+/* Moves the connection to the quota that its new request needs. If that quota is full, responds
  * with http_overload_status and returns false. */
 bool http_quota_check(struct http_conn *conn);
-/* Takes the connection out of its share, which may start a queued connection. */
+/* Takes the connection out of its quota, which may start a queued connection. */
 void http_quota_leave(struct http_conn *conn);
-/* Frees a slot in the client's general share that no http_conn holds any more. */
+/* Frees a slot in the client's general quota that no http_conn holds any more. */
 void http_quota_give_back(struct http_server *http, struct http_client *client);
 
 /* --- http_anonymous.c --- */

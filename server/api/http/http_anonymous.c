@@ -78,7 +78,7 @@ static void anonymous_set(struct http_server *http, struct http_anonymous *membe
 /* A request or a response that is larger than a small one counts against its address's budget. */
 static size_t conn_uncharged_bytes(const struct http_conn *conn)
 {
-    const size_t request = conn->private.text_bytes + conn->request.held_bytes + conn->in.size;
+    const size_t request = conn->private.text_bytes + conn->request.owned_bytes + conn->in.size;
     const size_t response = conn->state == HTTP_CONN_WRITE ? conn->write_queued : 0;
 
     return sizeof(*conn) + (conn->https ? TLS_BYTES : 0) + min_u64(request, BUDGET_SMALL_BYTES) +

@@ -22,7 +22,7 @@ static size_t buffer_cost(const struct buffer *buffer)
 
 size_t http_conn_cost(const struct http_conn *conn)
 {
-    const size_t state = sizeof(*conn) + conn->private.text_bytes + conn->request.held_bytes;
+    const size_t state = sizeof(*conn) + conn->private.text_bytes + conn->request.owned_bytes;
 
     /* Pipelined input must not end a request that may have taken effect. On a direct connection,
      * HTTP_PIPELINE_BYTES_MAX bounds it until its turn comes. */
@@ -115,7 +115,7 @@ bool http_request_keep(struct http_request *request, struct buffer *bytes)
     *bytes = (struct buffer){0};
     request->state = kept;
     request->on_free = request_free_kept;
-    request->held_bytes += (uint32_t)buffer_cost(kept);
+    request->owned_bytes += (uint32_t)buffer_cost(kept);
     return true;
 }
 

@@ -42,7 +42,7 @@ void http_request_finish(struct http_request *request)
     request->filter = NULL;
     http_acl_release(request);
     conn->private.counted = false;
-    request->held_bytes = 0;
+    request->owned_bytes = 0;
     request->on_free = NULL;
     request->on_cancel = NULL;
     request->sleeps = false;
@@ -68,7 +68,7 @@ void http_conn_maybe_free(struct http_conn *conn)
     struct http_server *http = conn->http;
 
     if (!conn->stream_closed || conn->private.phase != HTTP_PHASE_RESPONDED ||
-        conn->private.holds > 0 || conn->entered > 0) {
+        conn->private.pins > 0 || conn->entered > 0) {
         return;
     }
     assert(conn->heap_at == SIZE_MAX);
@@ -120,7 +120,7 @@ static void conn_cancel_request(struct http_conn *conn)
     if (request->on_cancel != NULL) {
         request->on_cancel(request);
     }
-    if (detached && conn->private.holds == 0) {
+    if (detached && conn->private.pins == 0) {
         http_request_finish(&conn->request);
     }
 }
@@ -186,25 +186,25 @@ struct http_conn *http_conn_new_channel(struct http_server *http)
     return conn_init(http, mux_conn_channel_owner(offsetof(struct http_conn, stream)));
 }
 
-void http_request_hold(struct http_request *request)
+void http_request_pin(struct http_request *request)
 {
-    request->private->holds++;
-    http_request_set_phase(request, HTTP_PHASE_HELD);
+    request->private->pins++;
+    http_request_set_phase(request, HTTP_PHASE_PINNED);
 }
 
-bool http_request_release(struct http_request *request)
+bool http_request_unpin(struct http_request *request)
 {
     struct http_conn *conn = request->conn;
 
-    assert(request->private->holds > 0);
-    request->private->holds--;
+    assert(request->private->pins > 0);
+    request->private->pins--;
     if (!request->cancelled) {
-        if (request->private->holds == 0) {
+        if (request->private->pins == 0) {
             http_request_set_phase(request, HTTP_PHASE_HANDLER);
         }
         return true;
     }
-    if (request->private->holds == 0) {
+    if (request->private->pins == 0) {
         http_request_finish(&conn->request);
         http_conn_maybe_free(conn);
     }

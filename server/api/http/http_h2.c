@@ -25,7 +25,7 @@
 /* Maximum number of concurrent requests on one HTTP/2 connection to the HTTPS port. */
 enum { HTTP_H2_STREAMS_MAX = 1000 };
 
-/* An HTTP/2 connection. It holds one place in its client's general share. */
+/* An HTTP/2 connection. It holds one place in its client's general quota. */
 struct http_h2 {
     LIST_ENTRY(http_h2) entry;
     struct http_server *http;
@@ -524,7 +524,7 @@ void http_h2_take(struct http_conn *conn)
         owner->verifies = conn->verifies;
         owner->client = conn->client;
         conn->client = NULL;
-        conn->share = HTTP_SHARE_NONE;
+        conn->quota = HTTP_QUOTA_NONE;
         LIST_INSERT_HEAD(&http->h2s, owner, entry);
         http->handles++;
         owner->anonymous = http_anonymous_pass_on(conn, owner->session);

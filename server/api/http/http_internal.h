@@ -40,8 +40,8 @@ enum http_phase {
     HTTP_PHASE_DEFERRED, /* The request waits for time in a later event loop iteration (http_defer).
                           */
     HTTP_PHASE_STREAM,   /* A long listing is being encoded and sent in chunks. */
-    /* The request waits for a call that cannot be cancelled (http_request_hold). */
-    HTTP_PHASE_HELD,
+    /* The request waits for a call that cannot be cancelled (http_request_pin). */
+    HTTP_PHASE_PINNED,
     HTTP_PHASE_RESPONDED,
 };
 
@@ -67,16 +67,16 @@ struct http_chunks;
 
 struct http_request_private {
     enum http_phase phase : 8;
-    unsigned holds : 24; /* Number of unreleased http_request_hold calls. */
+    unsigned pins : 24;  /* Number of unpaired http_request_pin calls. */
     uint32_t room_bytes; /* The memory that the response needed when it was last built. */
     const struct http_route *route; /* Set once the request has been routed. */
     /* The path belongs to a known endpoint. As in Consul, only responses to such paths get the Vary
      * header. */
     bool known : 1;
-    bool counted : 1;          /* The request was charged to the rate limits (http_limit.c). */
-    bool has_scope_header : 1; /* As in struct http_head. */
-    bool gzip : 1;             /* The client accepts gzip. */
-    bool translates : 1;       /* The result of http_translates. */
+    bool counted : 1;           /* The request was charged to the rate limits (http_limit.c). */
+    bool has_tenant_header : 1; /* As in struct http_head. */
+    bool gzip : 1;              /* The client accepts gzip. */
+    bool translates : 1;        /* The result of http_translates. */
     /* The request is dispatched without its body, to find out whether its token grants anything. */
     bool authenticating : 1;
     bool token_confirmed : 1; /* The token's permissions are known to be current. */
@@ -114,7 +114,7 @@ struct http_request_private {
         /* Watches on the store, in HTTP_PHASE_PARKED, HTTP_PHASE_QUEUED and HTTP_PHASE_STREAM. */
         struct http_watch watches[HTTP_WATCHES_MAX];
         struct consensus_read read;    /* The pending consensus_read call, in HTTP_PHASE_READ. */
-        TAILQ_ENTRY(http_conn) queued; /* In HTTP_SHARE_QUEUED, before the first request. */
+        TAILQ_ENTRY(http_conn) queued; /* In HTTP_QUOTA_QUEUED, before the first request. */
         void (*step)(struct http_request *request); /* See http_request_step. */
     } wait;
     enum consensus_consistency consistency;
@@ -153,21 +153,21 @@ enum http_conn_state {
 };
 
 /* The part of its client's allowance that a connection is counted in (http_quota.c). */
-enum http_share {
-    HTTP_SHARE_NONE,
-    HTTP_SHARE_QUEUED, /* The connection waits for a slot in the general share. */
-    HTTP_SHARE_GENERAL,
-    HTTP_SHARE_WATCH,   /* The connection has carried a blocking query, or is an HTTP/2 stream. */
-    HTTP_SHARE_PATRONI, /* Patroni's connection has found no slot in the other shares. */
-    HTTP_SHARES,
+enum http_quota {
+    HTTP_QUOTA_NONE,
+    HTTP_QUOTA_QUEUED, /* The connection waits for a slot in the general quota. */
+    HTTP_QUOTA_GENERAL,
+    HTTP_QUOTA_WATCH,   /* The connection has carried a blocking query, or is an HTTP/2 stream. */
+    HTTP_QUOTA_PATRONI, /* Patroni's connection has found no slot in the other quotas. */
+    HTTP_QUOTAS,
 };
 
 /* The resources that all connections from one client address use together. */
 struct http_client {
     struct http_client *next;
     unsigned count;                /* Number of connections. */
-    unsigned shares[HTTP_SHARES];  /* Number of connections in each share except HTTP_SHARE_NONE. */
-    struct http_conn_list waiting; /* The connections in HTTP_SHARE_QUEUED, oldest first. */
+    unsigned quotas[HTTP_QUOTAS];  /* Number of connections in each quota except HTTP_QUOTA_NONE. */
+    struct http_conn_list waiting; /* The connections in HTTP_QUOTA_QUEUED, oldest first. */
     /* Number of store snapshots (read transactions) that this client's listings hold open. */
     unsigned stream_snapshots;
     unsigned room_waiters; /* Number of requests that wait for memory. */
@@ -240,7 +240,7 @@ struct http_conn {
      * flag is set once that address has been read. */
     bool addressed;
     bool https;             /* The connection arrived on an HTTPS listener. */
-    uint8_t share;          /* An enum http_share. */
+    uint8_t quota;          /* An enum http_quota. */
     bool has_token : 1;     /* The last request had a token, which need not be valid. */
     bool writes_locks : 1;  /* A request has written a key or renewed a session, as Patroni does. */
     bool on_loopback : 1;   /* The client is on the loopback of an agent of this datacenter. */
@@ -291,7 +291,7 @@ struct http_server {
     size_t conn_count;
     struct http_client *clients[256];
     struct http_client nobody; /* Stands for all clients whose address is unknown. */
-    size_t watch_count;        /* Number of connections in HTTP_SHARE_WATCH, from all clients. */
+    size_t watch_count;        /* Number of connections in HTTP_QUOTA_WATCH, from all clients. */
     LIST_HEAD(, http_h2) h2s;  /* The HTTP/2 connections. */
     struct h2_scheduler h2_scheduler;
     TAILQ_HEAD(, http_anonymous) anonymous; /* The oldest connection comes first. */

@@ -28,7 +28,7 @@ struct request_headers {
     unsigned hosts;
     struct slice expect;
     bool has_expect;
-    bool has_scope_header; /* There is an X-Consul-Namespace or X-Consul-Partition header. */
+    bool has_tenant_header; /* There is an X-Consul-Namespace or X-Consul-Partition header. */
     bool has_accept_encoding;
     bool gzip; /* The first Accept-Encoding header accepts gzip. */
 };
@@ -44,7 +44,7 @@ static void parser_on_header(void *context, struct slice name, struct slice valu
         headers->expect = value;
     } else if (slice_equal_nocase(name, SLICE_LITERAL("x-consul-namespace")) ||
                slice_equal_nocase(name, SLICE_LITERAL("x-consul-partition"))) {
-        headers->has_scope_header = true;
+        headers->has_tenant_header = true;
     } else if (slice_equal_nocase(name, SLICE_LITERAL("accept-encoding")) &&
                !headers->has_accept_encoding) {
         headers->has_accept_encoding = true;
@@ -243,7 +243,7 @@ static void conn_take_request(struct http_conn *conn)
     conn->end = conn->head_bytes;
     conn_begin_request(conn);
     conn->private.gzip = headers.gzip;
-    conn->private.has_scope_header = headers.has_scope_header;
+    conn->private.has_tenant_header = headers.has_tenant_header;
     if (http_route_check(request)) {
         conn_begin_body(conn);
     }

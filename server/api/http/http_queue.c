@@ -285,7 +285,7 @@ void http_request_step(struct http_request *request, void (*step)(struct http_re
 void http_request_continue(struct http_request *request, size_t bytes,
                            void (*step)(struct http_request *request))
 {
-    request->held_bytes = (uint32_t)min_u64(bytes, UINT32_MAX);
+    request->owned_bytes = (uint32_t)min_u64(bytes, UINT32_MAX);
     step_enqueue(request, step);
     if (!http_conn_fits(request->conn)) {
         http_conn_close(request->conn);

@@ -1,26 +1,26 @@
 /* Limits the connections of each client address, so that one program's blocking queries cannot lock
  * out the other programs on its host, such as Patroni.
  *
- * A new connection counts in the general share, whose size is limits.http_max_conns_per_client. Its
- * first blocking query moves it to the larger watch share. It stays there, because such a client
+ * A new connection counts in the general quota, whose size is limits.http_max_conns_per_client. Its
+ * first blocking query moves it to the larger watch quota. It stays there, because such a client
  * sends its next blocking query as soon as the previous one returns. Each HTTP/2 stream counts like
- * a connection, and starts in the watch share. If that is full, it may use half of the general
- * share. Large request bodies always need a slot in the general share, which therefore still limits
+ * a connection, and starts in the watch quota. If that is full, it may use half of the general
+ * quota. Large request bodies always need a slot in the general quota, which therefore still limits
  * the memory for them.
  *
  * A request for another datacenter waits for seconds when the link fails, so it counts as a
  * blocking query.
  *
- * If Patroni finds no slot, it uses a small share of its own. Any client can pose as Patroni, but
- * can fill only that share by doing so.
+ * If Patroni finds no slot, it uses a small quota of its own. Any client can pose as Patroni, but
+ * can fill only that quota by doing so.
  *
- * With ACLs, a connection that has a token takes the slot of another one if its share is full.
+ * With ACLs, a connection that has a token takes the slot of another one if its quota is full.
  * It displaces a connection without a token, or else one that is waiting for its client, but
  * never one that has written a key or renewed a session. All of 127.0.0.0/8 then counts as one
  * address.
  *
  * A blocking query that would use the last file descriptors is refused like one above the watch
- * share. Blocking queries for keys may then still use half of the general share. */
+ * quota. Blocking queries for keys may then still use half of the general quota. */
 
 #include <math.h>
 #include <string.h>
@@ -36,7 +36,7 @@
 enum {
     /* A client address may have this many times limits.http_max_conns_per_client connections for
      * blocking queries. */
-    HTTP_WATCH_SHARE_FACTOR = 10,
+    HTTP_WATCH_QUOTA_FACTOR = 10,
     /* A connection above the per-address limit waits this long for a slot before it is refused.
      * The connections ahead of it may turn out to carry blocking queries. */
     HTTP_QUEUED_MS = 500,
@@ -46,7 +46,7 @@ enum {
     /* Maximum number of channels to the server that a client agent keeps free of blocking queries.
      */
     HTTP_CHANNELS_RESERVED = 1024,
-    /* Size of a client address's share for Patroni. One member needs about three connections. */
+    /* Size of a client address's quota for Patroni. One member needs about three connections. */
     HTTP_PATRONI_CONNS_MAX = 64,
     /* The search for a token or for Patroni's name covers this much of a queued connection's
        request. */
@@ -57,7 +57,7 @@ enum {
  * The first is for the Raft log, other servers and DNS, and the second for requests that do not
  * block. The kernel always allocates the lowest free descriptor number, so a high number means that
  * few descriptors are left. */
-static bool share_takes_reserve(const struct http_conn *conn, unsigned reserves)
+static bool quota_takes_reserve(const struct http_conn *conn, unsigned reserves)
 {
     const int fd = stream_descriptor(&conn->stream);
     struct rlimit limit;
@@ -72,71 +72,71 @@ static bool share_takes_reserve(const struct http_conn *conn, unsigned reserves)
     return (rlim_t)fd >= limit.rlim_cur - reserves * reserved;
 }
 
-/* Returns the size of a client's general share. */
-static uint64_t share_limit(const struct http_server *http)
+/* Returns the size of a client's general quota. */
+static uint64_t quota_limit(const struct http_server *http)
 {
     const uint32_t limit = http->options.limits.client_conns_max;
 
     return limit == 0 ? UINT32_MAX : limit;
 }
 
-static bool share_has_capacity(const struct http_conn *conn, enum http_share share)
+static bool quota_has_capacity(const struct http_conn *conn, enum http_quota quota)
 {
     const struct http_server *http = conn->http;
-    const unsigned used = conn->client->shares[share];
+    const unsigned used = conn->client->quotas[quota];
 
-    if (share == HTTP_SHARE_GENERAL) {
-        return used < share_limit(http);
+    if (quota == HTTP_QUOTA_GENERAL) {
+        return used < quota_limit(http);
     }
-    if (share == HTTP_SHARE_PATRONI) {
+    if (quota == HTTP_QUOTA_PATRONI) {
         return used < HTTP_PATRONI_CONNS_MAX;
     }
-    return used < share_limit(http) * HTTP_WATCH_SHARE_FACTOR && !share_takes_reserve(conn, 2) &&
+    return used < quota_limit(http) * HTTP_WATCH_QUOTA_FACTOR && !quota_takes_reserve(conn, 2) &&
            (http->options.upstream == NULL ||
             http->watch_count < MUX_CHANNELS_MAX - HTTP_CHANNELS_RESERVED);
 }
 
-static void share_set(struct http_conn *conn, enum http_share share)
+static void quota_set(struct http_conn *conn, enum http_quota quota)
 {
     struct http_client *client = conn->client;
 
-    if (conn->share == HTTP_SHARE_QUEUED) {
+    if (conn->quota == HTTP_QUOTA_QUEUED) {
         TAILQ_REMOVE(&client->waiting, conn, private.wait.queued);
     }
-    if (share == HTTP_SHARE_QUEUED) {
+    if (quota == HTTP_QUOTA_QUEUED) {
         TAILQ_INSERT_TAIL(&client->waiting, conn, private.wait.queued);
     }
-    client->shares[conn->share] -= conn->share != HTTP_SHARE_NONE;
-    client->shares[share] += share != HTTP_SHARE_NONE;
-    conn->http->watch_count -= conn->share == HTTP_SHARE_WATCH;
-    conn->http->watch_count += share == HTTP_SHARE_WATCH;
-    conn->share = (uint8_t)share;
+    client->quotas[conn->quota] -= conn->quota != HTTP_QUOTA_NONE;
+    client->quotas[quota] += quota != HTTP_QUOTA_NONE;
+    conn->http->watch_count -= conn->quota == HTTP_QUOTA_WATCH;
+    conn->http->watch_count += quota == HTTP_QUOTA_WATCH;
+    conn->quota = (uint8_t)quota;
 }
 
-static void share_start_next(const struct http_server *http, struct http_client *client)
+static void quota_start_next(const struct http_server *http, struct http_client *client)
 {
     struct http_conn *next = TAILQ_FIRST(&client->waiting);
 
-    if (next != NULL && !http->draining && share_has_capacity(next, HTTP_SHARE_GENERAL)) {
-        share_set(next, HTTP_SHARE_GENERAL);
+    if (next != NULL && !http->draining && quota_has_capacity(next, HTTP_QUOTA_GENERAL)) {
+        quota_set(next, HTTP_QUOTA_GENERAL);
         http_conn_start(next);
     }
 }
 
-/* Moves the connection to `share`, unless that is full. Returns true if it is there now. */
-static bool share_enter(struct http_conn *conn, enum http_share share)
+/* Moves the connection to `quota`, unless that is full. Returns true if it is there now. */
+static bool quota_enter(struct http_conn *conn, enum http_quota quota)
 {
-    if (conn->share != share && share_has_capacity(conn, share)) {
-        share_set(conn, share);
-        share_start_next(conn->http, conn->client);
+    if (conn->quota != quota && quota_has_capacity(conn, quota)) {
+        quota_set(conn, quota);
+        quota_start_next(conn->http, conn->client);
     }
-    return conn->share == share;
+    return conn->quota == quota;
 }
 
-/* Moves a connection with a token into the full `share`, and closes the oldest one without a token.
+/* Moves a connection with a token into the full `quota`, and closes the oldest one without a token.
  * A token may be invalid, so the next choice is the oldest connection that is waiting for its
  * client. Returns false if there is none. */
-static bool share_displace(struct http_conn *conn, enum http_share share)
+static bool quota_displace(struct http_conn *conn, enum http_quota quota)
 {
     struct http_conn *victim = NULL;
     unsigned count = 0;
@@ -146,7 +146,7 @@ static bool share_displace(struct http_conn *conn, enum http_share share)
     }
     /* The list begins with the newest connection. */
     for (struct http_conn *other = conn->http->conns; other != NULL; other = other->next) {
-        if (other->client != conn->client || other->share != share) {
+        if (other->client != conn->client || other->quota != quota) {
             continue;
         }
         const bool waits =
@@ -159,25 +159,25 @@ static bool share_displace(struct http_conn *conn, enum http_share share)
         }
     }
     /* HTTP/2 connections are not in the list, so plain HTTP may use their slots a second time. */
-    if (share == HTTP_SHARE_GENERAL && !conn->https && count < share_limit(conn->http)) {
-        share_set(conn, share);
+    if (quota == HTTP_QUOTA_GENERAL && !conn->https && count < quota_limit(conn->http)) {
+        quota_set(conn, quota);
     } else if (victim != NULL) {
         /* Take the slot first, or closing the victim would give it to a queued connection. */
-        share_set(conn, share);
+        quota_set(conn, quota);
         http_conn_close(victim);
     }
-    return conn->share == share;
+    return conn->quota == quota;
 }
 
 double http_server_conns_used(const struct http_server *http)
 {
-    const double limit = (double)share_limit(http);
+    const double limit = (double)quota_limit(http);
     double used = 0;
 
     for (size_t i = 0; i < ARRAY_COUNT(http->clients); i++) {
         for (const struct http_client *it = http->clients[i]; it != NULL; it = it->next) {
-            used = fmax(used, it->shares[HTTP_SHARE_GENERAL] / limit);
-            used = fmax(used, it->shares[HTTP_SHARE_WATCH] / (limit * HTTP_WATCH_SHARE_FACTOR));
+            used = fmax(used, it->quotas[HTTP_QUOTA_GENERAL] / limit);
+            used = fmax(used, it->quotas[HTTP_QUOTA_WATCH] / (limit * HTTP_WATCH_QUOTA_FACTOR));
         }
     }
     return used;
@@ -198,19 +198,19 @@ void http_quota_note_response(struct http_conn *conn, int status)
 
 void http_quota_leave(struct http_conn *conn)
 {
-    if (conn->share != HTTP_SHARE_NONE) {
-        share_set(conn, HTTP_SHARE_NONE);
-        share_start_next(conn->http, conn->client);
+    if (conn->quota != HTTP_QUOTA_NONE) {
+        quota_set(conn, HTTP_QUOTA_NONE);
+        quota_start_next(conn->http, conn->client);
     }
 }
 
 void http_quota_give_back(struct http_server *http, struct http_client *client)
 {
-    client->shares[HTTP_SHARE_GENERAL]--;
-    share_start_next(http, client);
+    client->quotas[HTTP_QUOTA_GENERAL]--;
+    quota_start_next(http, client);
 }
 
-static void share_reject(struct http_conn *conn, int status)
+static void quota_reject(struct http_conn *conn, int status)
 {
     http_quota_leave(conn);
     http_conn_refuse(conn, status,
@@ -230,8 +230,8 @@ void http_quota_end_wait(struct http_conn *conn)
     }
     const bool is_patroni = !conn->https && http_head_is_from_patroni(head);
 
-    if ((is_patroni && share_enter(conn, HTTP_SHARE_PATRONI)) ||
-        share_displace(conn, HTTP_SHARE_GENERAL)) {
+    if ((is_patroni && quota_enter(conn, HTTP_QUOTA_PATRONI)) ||
+        quota_displace(conn, HTTP_QUOTA_GENERAL)) {
         http_conn_start(conn);
         return;
     }
@@ -240,26 +240,26 @@ void http_quota_end_wait(struct http_conn *conn)
         http_conn_close(conn);
     } else {
         /* The request is unknown and may be Patroni's (see http_overload_status). */
-        share_reject(conn, 500);
+        quota_reject(conn, 500);
     }
 }
 
 void http_quota_admit(struct http_conn *conn)
 {
-    if (share_takes_reserve(conn, 1)) {
+    if (quota_takes_reserve(conn, 1)) {
         log_write(LOG_WARN, "agent.http",
                   "rejected an HTTP connection: too many open files; raise the open file limit "
                   "(LimitNOFILE or ulimit -n)");
         http_conn_close(conn);
-    } else if (conn->client == NULL || share_enter(conn, HTTP_SHARE_GENERAL)) {
+    } else if (conn->client == NULL || quota_enter(conn, HTTP_QUOTA_GENERAL)) {
         http_conn_start(conn);
     } else {
-        const bool full = !share_has_capacity(conn, HTTP_SHARE_QUEUED);
+        const bool full = !quota_has_capacity(conn, HTTP_QUOTA_QUEUED);
 
         /* The oldest connection leaves a full queue, because its request has had time to arrive. */
-        share_set(conn, HTTP_SHARE_QUEUED);
+        quota_set(conn, HTTP_QUOTA_QUEUED);
         http_conn_set_deadline(conn, HTTP_QUEUED_MS);
-        if (full && conn->share == HTTP_SHARE_QUEUED) {
+        if (full && conn->quota == HTTP_QUOTA_QUEUED) {
             http_quota_end_wait(TAILQ_FIRST(&conn->client->waiting));
         }
     }
@@ -276,11 +276,11 @@ static bool request_may_block(const struct http_request *request)
             http_param_value(request, "hash").size > 0 || http_has_param(request, "wait"));
 }
 
-static bool share_fits_request(struct http_conn *conn)
+static bool quota_fits_request(struct http_conn *conn)
 {
     const struct http_request *request = &conn->request;
     const bool remote = http_other_datacenter(request).size > 0;
-    const bool half_free = conn->client->shares[HTTP_SHARE_GENERAL] <= share_limit(conn->http) / 2;
+    const bool half_free = conn->client->quotas[HTTP_QUOTA_GENERAL] <= quota_limit(conn->http) / 2;
 
     if (conn->http->options.acl->enabled) {
         const struct slice token = http_token_sent(request);
@@ -289,31 +289,31 @@ static bool share_fits_request(struct http_conn *conn)
             token.size > 0 && !slice_equal(token, SLICE_LITERAL(ACL_ANONYMOUS_SECRET));
     }
     if (request->chunked || request->content_length > HTTP_SMALL_BODY_BYTES) {
-        return (!remote || half_free) && share_enter(conn, HTTP_SHARE_GENERAL);
+        return (!remote || half_free) && quota_enter(conn, HTTP_QUOTA_GENERAL);
     }
     if (remote) {
-        return share_enter(conn, HTTP_SHARE_WATCH);
+        return quota_enter(conn, HTTP_QUOTA_WATCH);
     }
     if (!request_may_block(request)) {
         /* Only an HTTP/2 stream has no slot yet. Any number of them may wait for memory
          * (http_room.c), and they must leave slots for new connections. */
-        return conn->share != HTTP_SHARE_NONE || share_enter(conn, HTTP_SHARE_WATCH) ||
-               (half_free && share_enter(conn, HTTP_SHARE_GENERAL));
+        return conn->quota != HTTP_QUOTA_NONE || quota_enter(conn, HTTP_QUOTA_WATCH) ||
+               (half_free && quota_enter(conn, HTTP_QUOTA_GENERAL));
     }
     /* Patroni watches its leader key. So that it still can when another program has filled the
-     * watch share, queries for keys may use up to half of the general share. */
-    return share_enter(conn, HTTP_SHARE_WATCH) ||
+     * watch quota, queries for keys may use up to half of the general quota. */
+    return quota_enter(conn, HTTP_QUOTA_WATCH) ||
            (slice_starts_with(request->path, SLICE_LITERAL("/v1/kv/")) && half_free &&
-            share_enter(conn, HTTP_SHARE_GENERAL)) ||
-           (http_is_from_patroni(request) && share_enter(conn, HTTP_SHARE_PATRONI)) ||
-           share_displace(conn, HTTP_SHARE_WATCH);
+            quota_enter(conn, HTTP_QUOTA_GENERAL)) ||
+           (http_is_from_patroni(request) && quota_enter(conn, HTTP_QUOTA_PATRONI)) ||
+           quota_displace(conn, HTTP_QUOTA_WATCH);
 }
 
 bool http_quota_check(struct http_conn *conn)
 {
-    if (conn->client == NULL || conn->agent != NULL || share_fits_request(conn)) {
+    if (conn->client == NULL || conn->agent != NULL || quota_fits_request(conn)) {
         return true;
     }
-    share_reject(conn, http_overload_status(&conn->request, 429));
+    quota_reject(conn, http_overload_status(&conn->request, 429));
     return false;
 }

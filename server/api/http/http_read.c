@@ -555,12 +555,12 @@ static void read_on_fresh(void *context, enum consensus_error error,
 }
 
 /* A read that only a change of some keys can wake depends on nothing else. */
-static struct command_scope read_scope(const struct http_read_spec *spec)
+static struct read_set read_set_of(const struct http_read_spec *spec)
 {
     const bool of_keys = spec->watch_count == 1 && spec->watches[0].topic == STORE_TOPIC_KV;
 
-    return (struct command_scope){.prefix = of_keys ? spec->watches[0].key : SLICE_EMPTY,
-                                  .single = !spec->watches[0].prefix};
+    return (struct read_set){.prefix = of_keys ? spec->watches[0].key : SLICE_EMPTY,
+                             .single = !spec->watches[0].prefix};
 }
 
 /* Runs the read again when the store is usable and as current as the request demands. */
@@ -570,7 +570,8 @@ static void read_confirm(struct http_request *request)
 
     http_request_set_phase(request, HTTP_PHASE_READ);
     consensus_read_within(request->conn->http->options.consensus, &private->wait.read,
-                          private->consistency, read_scope(&private->spec), read_on_fresh, request);
+                          private->consistency, read_set_of(&private->spec), read_on_fresh,
+                          request);
 }
 
 static void read_on_dequeued(struct http_conn *conn)
@@ -688,7 +689,7 @@ void http_read_cancel(struct http_request *request)
     case HTTP_PHASE_BODY:
     case HTTP_PHASE_HANDLER:
     case HTTP_PHASE_DEFERRED:
-    case HTTP_PHASE_HELD:
+    case HTTP_PHASE_PINNED:
     case HTTP_PHASE_RESPONDED:
         assert(false && "nothing of a read is under way");
         break;

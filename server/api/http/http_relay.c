@@ -469,7 +469,7 @@ static void relay_whole(struct http_request *request, struct upstream *local,
 {
     assert(request->on_free == NULL);
     if (relay_open(request, local, datacenter, false)) {
-        request->held_bytes += (uint32_t)request->body.size; /* The exchange has a copy. */
+        request->owned_bytes += (uint32_t)request->body.size; /* The exchange has a copy. */
         /* Free the input buffer, because a forwarded blocking query may wait for a long time. */
         http_conn_shrink(request->conn);
     }
@@ -599,9 +599,9 @@ static void relay_recall(struct http_request *request)
     if (phase == HTTP_PHASE_READ) {
         http_read_cancel(request);
         http_request_set_phase(request, HTTP_PHASE_HANDLER);
-    } else if (phase == HTTP_PHASE_HELD &&
+    } else if (phase == HTTP_PHASE_PINNED &&
                consensus_session_cancel(conn->http->options.consensus, request)) {
-        (void)http_request_release(request); /* The connection is open, so the request remains. */
+        (void)http_request_unpin(request); /* The connection is open, so the request remains. */
     } else {
         return;
     }

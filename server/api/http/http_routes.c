@@ -212,36 +212,36 @@ static bool route_redirect_slash(struct http_request *request, const struct http
 
 /* --- parameters that select data which Proconsul does not have --- */
 
-enum { SCOPE_NAMESPACE = 1 << 0, SCOPE_PARTITION = 1 << 1, SCOPE_PEER = 1 << 2 };
+enum { SELECT_NAMESPACE = 1 << 0, SELECT_PARTITION = 1 << 1, SELECT_PEER = 1 << 2 };
 
-/* Returns the kinds of scope that Consul lets a request to this path select. */
-static unsigned path_scopes(struct slice path)
+/* Returns the kinds of data that Consul lets a request to this path select. */
+static unsigned path_selections(struct slice path)
 {
-    enum { TENANT = SCOPE_NAMESPACE | SCOPE_PARTITION };
+    enum { TENANT = SELECT_NAMESPACE | SELECT_PARTITION };
     /* The first match applies. */
     static const struct {
         const char *prefix;
-        unsigned scopes;
+        unsigned selections;
     } paths[] = {
         {"/v1/kv/", TENANT},
         {"/v1/session/", TENANT},
         {"/v1/catalog/datacenters", 0},
-        {"/v1/catalog/nodes", SCOPE_PARTITION | SCOPE_PEER},
-        {"/v1/catalog/", TENANT | SCOPE_PEER},
-        {"/v1/health/", TENANT | SCOPE_PEER},
+        {"/v1/catalog/nodes", SELECT_PARTITION | SELECT_PEER},
+        {"/v1/catalog/", TENANT | SELECT_PEER},
+        {"/v1/health/", TENANT | SELECT_PEER},
         {"/v1/acl/", TENANT},
         {"/v1/agent/service", TENANT},
         {"/v1/agent/check", TENANT},
         {"/v1/agent/health/", TENANT},
-        {"/v1/agent/members", SCOPE_PARTITION},
-        {"/v1/agent/join/", SCOPE_PARTITION},
-        {"/v1/agent/force-leave/", SCOPE_PARTITION},
-        {"/v1/coordinate/", SCOPE_PARTITION},
+        {"/v1/agent/members", SELECT_PARTITION},
+        {"/v1/agent/join/", SELECT_PARTITION},
+        {"/v1/agent/force-leave/", SELECT_PARTITION},
+        {"/v1/coordinate/", SELECT_PARTITION},
     };
 
     for (size_t i = 0; i < ARRAY_COUNT(paths); i++) {
         if (slice_starts_with(path, slice_from_text(paths[i].prefix))) {
-            return paths[i].scopes;
+            return paths[i].selections;
         }
     }
     return 0;
@@ -250,40 +250,41 @@ static unsigned path_scopes(struct slice path)
 /* Responds with 400 and returns false if the request selects a peer, a sameness group, or a
  * namespace or partition other than the default. Ignoring the selection would read or write the
  * wrong data. */
-static bool route_check_scope(struct http_request *request)
+static bool route_check_selection(struct http_request *request)
 {
     static const char namespaces[] = "Namespaces are a Consul Enterprise feature";
     static const char partitions[] = "Partitions are a Consul Enterprise feature";
     static const char groups[] = "Sameness groups are a Consul Enterprise feature";
     static const struct {
         const char *name;
-        unsigned scope;
+        unsigned selection;
         bool header;
         const char *reason;
     } selectors[] = {
-        {"ns", SCOPE_NAMESPACE, false, namespaces},
-        {"namespace", SCOPE_NAMESPACE, false, namespaces},
-        {"X-Consul-Namespace", SCOPE_NAMESPACE, true, namespaces},
-        {"partition", SCOPE_PARTITION, false, partitions},
-        {"ap", SCOPE_PARTITION, false, partitions},
-        {"X-Consul-Partition", SCOPE_PARTITION, true, partitions},
-        {"peer", SCOPE_PEER, false, "Cluster peering is not supported by Proconsul"},
-        {"sameness-group", SCOPE_PEER, false, groups},
-        {"sg", SCOPE_PEER, false, groups},
+        {"ns", SELECT_NAMESPACE, false, namespaces},
+        {"namespace", SELECT_NAMESPACE, false, namespaces},
+        {"X-Consul-Namespace", SELECT_NAMESPACE, true, namespaces},
+        {"partition", SELECT_PARTITION, false, partitions},
+        {"ap", SELECT_PARTITION, false, partitions},
+        {"X-Consul-Partition", SELECT_PARTITION, true, partitions},
+        {"peer", SELECT_PEER, false, "Cluster peering is not supported by Proconsul"},
+        {"sameness-group", SELECT_PEER, false, groups},
+        {"sg", SELECT_PEER, false, groups},
     };
-    const unsigned scopes = path_scopes(request->path);
+    const unsigned selections = path_selections(request->path);
 
     for (size_t i = 0; i < ARRAY_COUNT(selectors); i++) {
         const bool header = selectors[i].header;
 
-        if ((scopes & selectors[i].scope) == 0 || (header && !request->private->has_scope_header)) {
+        if ((selections & selectors[i].selection) == 0 ||
+            (header && !request->private->has_tenant_header)) {
             continue;
         }
         const struct slice value = header ? http_header(request, selectors[i].name)
                                           : http_param_value(request, selectors[i].name);
 
-        if (value.size > 0 &&
-            (selectors[i].scope == SCOPE_PEER || !slice_equal(value, SLICE_LITERAL("default")))) {
+        if (value.size > 0 && (selectors[i].selection == SELECT_PEER ||
+                               !slice_equal(value, SLICE_LITERAL("default")))) {
             http_reply_error(request, 400, "Bad request: Invalid %s: \"%s\" - %s",
                              header ? "header" : "query parameter", selectors[i].name,
                              selectors[i].reason);
@@ -420,7 +421,7 @@ bool http_route_check_params(struct http_request *request)
 {
     const struct http_route *route = request->private->route;
 
-    return route_check_scope(request) && (route->check == NULL || route->check(request));
+    return route_check_selection(request) && (route->check == NULL || route->check(request));
 }
 
 void http_route_dispatch(struct http_request *request)

@@ -179,7 +179,7 @@ void http_conn_set_deadline(struct http_conn *conn, uint64_t after_ms)
 
 static void conn_on_deadline(struct http_conn *conn)
 {
-    if (conn->share == HTTP_SHARE_QUEUED) {
+    if (conn->quota == HTTP_QUOTA_QUEUED) {
         http_quota_end_wait(conn);
         return;
     }
@@ -262,7 +262,7 @@ static struct http_client *client_get(struct http_server *http, const struct soc
 
     if (address->sa_family == AF_INET) {
         memcpy(key, &((const struct sockaddr_in *)(const void *)address)->sin_addr, 4);
-        /* Any local user can choose among the loopback addresses, and must not get a share for
+        /* Any local user can choose among the loopback addresses, and must not get a quota for
          * each. */
         if (key[0] == IN_LOOPBACKNET && http->options.acl->enabled) {
             memcpy(key, (const unsigned char[]){IN_LOOPBACKNET, 0, 0, 1}, 4);

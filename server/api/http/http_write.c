@@ -35,7 +35,7 @@ static void write_on_done(void *context, enum consensus_error error,
     struct http_conn *conn = request->conn;
 
     http_conn_enter(conn);
-    if (http_request_release(request)) {
+    if (http_request_unpin(request)) {
         if (error == CONSENSUS_EBUSY) {
             write_busy(request);
         } else if (error != CONSENSUS_OK) {
@@ -144,7 +144,7 @@ static void write_submit(struct http_request *request, struct slice command,
     struct buffer scratch = {0};
     const struct slice sequenced = write_add_sequence(request, command, &scratch);
 
-    http_request_hold(request);
+    http_request_pin(request);
     if (command_importance(command) == COMMAND_IGNORED) {
         consensus_propose_for(consensus, sender, sequenced, NULL, done, context);
     } else {
@@ -180,7 +180,7 @@ static void guarded_on_done(void *context, enum consensus_error error,
         return;
     }
     http_conn_enter(conn);
-    const bool waits = http_request_release(request);
+    const bool waits = http_request_unpin(request);
 
     if (waits && ++write->attempts == WRITE_ATTEMPTS_MAX) {
         http_reply_failure(request, 0, result->error.text);

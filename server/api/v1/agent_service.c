@@ -376,7 +376,7 @@ static bool agent_checks_filter(struct http_request *request)
     }
     request->filter = filter_new(FILTER_CHECK, expression, &err);
     if (request->filter != NULL) {
-        request->held_bytes += (uint32_t)filter_bytes(request->filter);
+        request->owned_bytes += (uint32_t)filter_bytes(request->filter);
         return true;
     }
     if (strncmp(err.text, "Selector ", strlen("Selector ")) != 0) {

@@ -374,7 +374,7 @@ static void internal_on_proposed(void *context, enum consensus_error error,
     struct http_conn *conn = request->conn;
 
     http_conn_enter(conn);
-    if (http_request_release(request)) {
+    if (http_request_unpin(request)) {
         if (error != CONSENSUS_OK) {
             http_reply_error(request, 500, "%s", consensus_strerror(error));
         } else if (result->status == COMMAND_REFUSED) {

@@ -579,7 +579,7 @@ bool listing_filter_begin(struct http_request *request, enum filter_kind kind, b
     assert(request->filter == NULL);
     request->filter = filter_new(kind, expression, &err);
     if (request->filter != NULL) {
-        request->held_bytes += (uint32_t)filter_bytes(request->filter);
+        request->owned_bytes += (uint32_t)filter_bytes(request->filter);
         return true;
     }
     if (index_headers) {

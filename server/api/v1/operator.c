@@ -33,7 +33,7 @@ static void operator_on_response(void *context, const char *failure, struct slic
     const struct operator_call *call = request->state;
 
     http_conn_enter(conn);
-    if (http_request_release(request)) {
+    if (http_request_unpin(request)) {
         request->state = NULL;
         if (failure != NULL) {
             http_reply_failure(request, 0, failure);
@@ -51,7 +51,7 @@ static void operator_submit(struct http_request *request, enum consensus_operati
         return;
     }
     request->state = call;
-    http_request_hold(request);
+    http_request_pin(request);
     consensus_operate(v1_of(request)->consensus, operation, argument, operator_on_response,
                       request);
 }

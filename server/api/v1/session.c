@@ -212,7 +212,7 @@ static void session_on_renewed(void *context, enum consensus_error error, bool f
     struct http_conn *conn = request->conn;
 
     http_conn_enter(conn);
-    if (http_request_release(request)) {
+    if (http_request_unpin(request)) {
         if (error != CONSENSUS_OK) {
             http_reply_failure(request, 0, consensus_strerror(error));
         } else if (!found) {
@@ -240,7 +240,7 @@ static void session_renew(struct http_request *request)
     }
     const struct journal_entry sender = http_journal_origin(request);
 
-    http_request_hold(request);
+    http_request_pin(request);
     consensus_session_renew(v1_of(request)->consensus, &request->id, &sender, session_on_renewed,
                             request);
 }

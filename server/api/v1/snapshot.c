@@ -158,7 +158,7 @@ static bool snapshot_release(struct snapshot_request *snapshot)
     }
     http_spool_free(snapshot->spool);
     snapshot->spool = NULL;
-    return http_request_release(request);
+    return http_request_unpin(request);
 }
 
 static void snapshot_reply_error(struct snapshot_request *snapshot, const char *text)
@@ -770,7 +770,7 @@ static struct snapshot_request *snapshot_new(struct http_request *request)
     snapshot->v1 = v1_of(request);
     snapshot->start_ns = uv_hrtime();
     snapshot->fd = -1;
-    http_request_hold(request);
+    http_request_pin(request);
     return snapshot;
 }
 

@@ -59,7 +59,7 @@ bool server_delegate_gate(struct server_delegate *delegate, struct http_request 
     }
     waiter->request = request;
     LIST_INSERT_HEAD(&delegate->waiters, waiter, entry);
-    http_request_hold(request);
+    http_request_pin(request);
     return false;
 }
 
@@ -73,7 +73,7 @@ static void delegate_release_waiters(struct server_delegate *delegate)
         struct http_conn *conn = waiter->request->conn;
 
         http_conn_enter(conn);
-        if (http_request_release(waiter->request)) {
+        if (http_request_unpin(waiter->request)) {
             http_route_dispatch(waiter->request);
         }
         http_conn_leave(conn);

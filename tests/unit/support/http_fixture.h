@@ -416,10 +416,10 @@ void consensus_read(struct consensus *consensus, struct consensus_read *read,
 }
 
 void consensus_read_within(struct consensus *consensus, struct consensus_read *read,
-                           enum consensus_consistency consistency, struct command_scope scope,
+                           enum consensus_consistency consistency, struct read_set set,
                            consensus_read_done done, void *context)
 {
-    (void)scope;
+    (void)set;
     consensus_read(consensus, read, consistency, done, context);
 }
 

@@ -160,7 +160,7 @@ bool server_migration_gate(void *context, struct http_request *request)
     *waiter =
         (struct migration_waiter){.request = request, .since_ms = uv_now(migration->options.loop)};
     LIST_INSERT_HEAD(&migration->waiters, waiter, entry);
-    http_request_hold(request);
+    http_request_pin(request);
     return false;
 }
 
@@ -182,7 +182,7 @@ static void migration_release(struct server_migration *migration)
         LIST_REMOVE(waiter, entry);
         free(waiter);
         http_conn_enter(conn);
-        if (http_request_release(request)) {
+        if (http_request_unpin(request)) {
             if (migration->standby) {
                 migration_refuse(migration, request);
             } else {

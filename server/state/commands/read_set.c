@@ -2,10 +2,10 @@
  *
  * A key changes if a command writes it, or ends the session that holds it. A session ends only
  * through a command about its own node: about the node itself, its checks or its sessions. Each
- * accepted command leaves the scope's keys, sessions and nodes alone, so the state before the first
- * one serves for all. */
+ * accepted command leaves the read set's keys, sessions and nodes alone, so the state before the
+ * first one serves for all. */
 
-#include "server/state/commands/command_scope.h"
+#include "server/state/commands/read_set.h"
 
 #include "kv/kv.h"
 #include "server/state/commands/command_internal.h"
@@ -19,15 +19,15 @@ enum {
 };
 
 /* Accounts for one examined item. Returns false once the proof has become too expensive. */
-static bool proof_affords(struct scope_proof *proof, size_t bytes)
+static bool proof_affords(struct read_proof *proof, size_t bytes)
 {
     proof->work_bytes += PROOF_ITEM_BYTES + bytes;
     return proof->work_bytes <= PROOF_WORK_BYTES_MAX;
 }
 
-/* --- the scope's nodes --- */
+/* --- the read set's nodes --- */
 
-static bool proof_add_session(struct scope_proof *proof, const struct uuid *id)
+static bool proof_add_session(struct read_proof *proof, const struct uuid *id)
 {
     struct session session;
     struct catalog_node node;
@@ -42,15 +42,15 @@ static bool proof_add_session(struct scope_proof *proof, const struct uuid *id)
 }
 
 /* Returns false if the read finds no key. The response then has the index of the whole table. */
-static bool proof_add_holders(struct scope_proof *proof)
+static bool proof_add_holders(struct read_proof *proof)
 {
     struct kv_scan scan;
     struct kv_entry entry;
     bool any = false, added = true;
 
-    kv_scan_begin(&scan, proof->txn, proof->scope.prefix);
+    kv_scan_begin(&scan, proof->txn, proof->set.prefix);
     while (added && kv_scan_next(&scan, &entry)) {
-        any = any || !proof->scope.single || slice_equal(entry.key, proof->scope.prefix);
+        any = any || !proof->set.single || slice_equal(entry.key, proof->set.prefix);
         added = proof_affords(proof, entry.key.size) &&
                 (uuid_is_zero(&entry.session) || proof_add_session(proof, &entry.session));
     }
@@ -58,16 +58,16 @@ static bool proof_add_holders(struct scope_proof *proof)
     return any && added;
 }
 
-bool scope_proof_begin(struct scope_proof *proof, struct store_txn *txn, struct command_scope scope)
+bool read_proof_begin(struct read_proof *proof, struct store_txn *txn, struct read_set set)
 {
-    *proof = (struct scope_proof){.txn = txn, .scope = scope, .first = true};
-    if (scope.session != NULL) {
-        return proof_add_session(proof, scope.session);
+    *proof = (struct read_proof){.txn = txn, .set = set, .first = true};
+    if (set.session != NULL) {
+        return proof_add_session(proof, set.session);
     }
-    return scope.prefix.size > 0 && proof_add_holders(proof);
+    return set.prefix.size > 0 && proof_add_holders(proof);
 }
 
-void scope_proof_end(struct scope_proof *proof)
+void read_proof_end(struct read_proof *proof)
 {
     buffer_deinit(&proof->nodes);
 }
@@ -75,7 +75,7 @@ void scope_proof_end(struct scope_proof *proof)
 /* --- ordinary commands --- */
 
 /* `id` may be empty. A registration with the ID of another node retires that node. */
-static bool spares_node(struct scope_proof *proof, struct slice name, struct slice id)
+static bool spares_node(struct read_proof *proof, struct slice name, struct slice id)
 {
     struct reader nodes = reader_from(buffer_slice(&proof->nodes));
     struct slice own_name, own_id;
@@ -89,17 +89,17 @@ static bool spares_node(struct scope_proof *proof, struct slice name, struct sli
 }
 
 /* With `tree`, the command writes all keys that start with `key`. */
-static bool spares_key(const struct scope_proof *proof, struct slice key, bool tree)
+static bool spares_key(const struct read_proof *proof, struct slice key, bool tree)
 {
-    const struct slice prefix = proof->scope.prefix;
+    const struct slice prefix = proof->set.prefix;
 
-    if (proof->scope.session != NULL) {
+    if (proof->set.session != NULL) {
         return true;
     }
     return !slice_starts_with(key, prefix) && !(tree && slice_starts_with(prefix, key));
 }
 
-static bool spares_op(struct scope_proof *proof, const struct txn_op *op)
+static bool spares_op(struct read_proof *proof, const struct txn_op *op)
 {
     switch (op->kind) {
     case TXN_KV:
@@ -115,7 +115,7 @@ static bool spares_op(struct scope_proof *proof, const struct txn_op *op)
     return false;
 }
 
-static bool spares_ops(struct scope_proof *proof, struct slice ops)
+static bool spares_ops(struct read_proof *proof, struct slice ops)
 {
     struct reader it = reader_from(ops);
     struct txn_op op;
@@ -129,7 +129,7 @@ static bool spares_ops(struct scope_proof *proof, struct slice ops)
 }
 
 /* An unknown session may be one that an earlier command creates. */
-static bool spares_destroy(struct scope_proof *proof, const struct uuid *id)
+static bool spares_destroy(struct read_proof *proof, const struct uuid *id)
 {
     struct session session;
 
@@ -139,7 +139,7 @@ static bool spares_destroy(struct scope_proof *proof, const struct uuid *id)
 /* --- restores --- */
 
 /* Returns true if a restore keeps the present state of `key`, which the state or the backup has. */
-static bool restore_spares_key(struct scope_proof *proof, struct slice key)
+static bool restore_spares_key(struct read_proof *proof, struct slice key)
 {
     struct slice present, staged;
 
@@ -153,7 +153,7 @@ static bool restore_spares_key(struct scope_proof *proof, struct slice key)
 
 /* Tests the keys of `table` that begin with `start`. Their first `skipped` bytes are no part of
  * the KV key. */
-static bool restore_spares_scan(struct scope_proof *proof, enum store_table table,
+static bool restore_spares_scan(struct read_proof *proof, enum store_table table,
                                 struct slice start, size_t skipped)
 {
     struct store_scan scan;
@@ -169,9 +169,9 @@ static bool restore_spares_scan(struct scope_proof *proof, enum store_table tabl
 }
 
 /* Tests the whole directory, because a restore adds a key beside those of a lost cluster. */
-static bool restore_spares_keys(struct scope_proof *proof)
+static bool restore_spares_keys(struct read_proof *proof)
 {
-    struct slice directory = proof->scope.prefix;
+    struct slice directory = proof->set.prefix;
     struct buffer staged = {0};
 
     while (directory.size > 0 && directory.data[directory.size - 1] != '/') {
@@ -194,7 +194,7 @@ static struct restore_keeps keeps_of(struct store_txn *txn, const struct command
     return restore_keeps(&site, command->restore.options);
 }
 
-static bool spares_restore(struct scope_proof *proof, const struct command *command)
+static bool spares_restore(struct read_proof *proof, const struct command *command)
 {
     if (command->restore.step != COMMAND_RESTORE_FINISH) {
         return true; /* The other steps change only the staged records. */
@@ -208,7 +208,7 @@ static bool spares_restore(struct scope_proof *proof, const struct command *comm
     if (proof->nodes.size > 0 && !keeps.sessions) {
         return false;
     }
-    return proof->scope.session != NULL || (keeps.patroni && restore_spares_keys(proof));
+    return proof->set.session != NULL || (keeps.patroni && restore_spares_keys(proof));
 }
 
 bool command_may_change_acls(struct store_txn *txn, struct slice bytes)
@@ -221,7 +221,7 @@ bool command_may_change_acls(struct store_txn *txn, struct slice bytes)
 
 /* --- all commands --- */
 
-static bool spares(struct scope_proof *proof, const struct command *command)
+static bool spares(struct read_proof *proof, const struct command *command)
 {
     switch (command->type) {
     case COMMAND_KV:
@@ -249,7 +249,7 @@ static bool spares(struct scope_proof *proof, const struct command *command)
     }
 }
 
-bool scope_proof_add(struct scope_proof *proof, struct slice bytes)
+bool read_proof_add(struct read_proof *proof, struct slice bytes)
 {
     struct command command;
     const bool spared = proof_affords(proof, bytes.size) && command_decode(bytes, &command) &&

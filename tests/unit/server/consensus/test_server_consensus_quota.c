@@ -104,7 +104,7 @@ static raft_index entries_ahead(struct cluster *cluster, unsigned *seed)
     return write.index - applied;
 }
 
-static void expect_no_share(struct cluster *cluster)
+static void expect_no_quota(struct cluster *cluster)
 {
     for (size_t i = 0; i < write_count; i++) {
         assert_int_equal(writes[i].responses, 1);
@@ -112,7 +112,7 @@ static void expect_no_share(struct cluster *cluster)
     for (int i = 0; i < VIRTUAL_SERVERS; i++) {
         const struct consensus *consensus = cluster->servers[i].consensus;
 
-        assert_true(consensus == NULL || consensus->shares.senders.count == 0);
+        assert_true(consensus == NULL || consensus->quotas.senders.count == 0);
     }
 }
 
@@ -152,7 +152,7 @@ static void a_flood_puts_little_work_ahead_of_another_sender(void **state)
             assert_true(rows[row].costly || writes[i].index > last[writes[i].server]);
             last[writes[i].server] = writes[i].index;
         }
-        expect_no_share(cluster);
+        expect_no_quota(cluster);
     }
     virtual_cluster_free(cluster);
 }
@@ -211,7 +211,7 @@ static void a_write_that_is_held_for_too_long_is_refused_as_busy(void **state)
             refused += writes[i].error == CONSENSUS_EBUSY;
         }
         assert_in_range(refused, 1, write_count - 1);
-        expect_no_share(cluster);
+        expect_no_quota(cluster);
     }
     virtual_cluster_free(cluster);
 }
@@ -231,8 +231,8 @@ static void held_writes_outlast_the_leader(void **state)
     for (size_t i = 0; i < write_count; i++) {
         lost += writes[i].server != leader && writes[i].error != CONSENSUS_OK;
     }
-    assert_in_range(lost, 0, 2 * 4); /* Each follower's share holds four. */
-    expect_no_share(cluster);
+    assert_in_range(lost, 0, 2 * 4); /* Each follower's quota has room for four. */
+    expect_no_quota(cluster);
     virtual_cluster_free(cluster);
 }
 

@@ -1,10 +1,11 @@
 /* Applies random commands and restores to a small state. Whenever a proof accepts a series of them,
- * its scope must be the same after each. Set the environment variable SEED to get other commands.
+ * its read set must be the same after each. Set the environment variable SEED to get other
+ * commands.
  */
 
 #include "tests/unit/support/limit_fixture.h"
 
-#include "server/state/commands/command_scope.h"
+#include "server/state/commands/read_set.h"
 #include "tests/unit/support/dice.h"
 #include "tests/unit/support/unit.h"
 
@@ -168,18 +169,18 @@ static void stage(struct machine *machine, const struct backup *backup,
 
 /* --- the property --- */
 
-/* Replaces `out` by all that a read of the scope returns. */
-static void observe(struct store_txn *txn, struct command_scope scope, struct buffer *out)
+/* Replaces `out` by all that a read of the read set returns. */
+static void observe(struct store_txn *txn, struct read_set set, struct buffer *out)
 {
     struct store_scan scan;
     struct slice key, value;
 
     buffer_clear(out);
-    if (scope.session != NULL) {
+    if (set.session != NULL) {
         store_scan_begin(&scan, txn, STORE_SESSION,
-                         slice_from((const char *)scope.session->bytes, UUID_BYTES));
+                         slice_from((const char *)set.session->bytes, UUID_BYTES));
     } else {
-        store_scan_begin(&scan, txn, STORE_KV, scope.prefix);
+        store_scan_begin(&scan, txn, STORE_KV, set.prefix);
     }
     while (store_scan_next(&scan, &key, &value)) {
         buffer_put_string(out, key);
@@ -190,8 +191,8 @@ static void observe(struct store_txn *txn, struct command_scope scope, struct bu
 
 struct witness {
     struct uuid session;
-    struct command_scope scope;
-    struct scope_proof proof;
+    struct read_set set;
+    struct read_proof proof;
     struct buffer before;
     bool holds;
     size_t accepted, restores;
@@ -201,12 +202,11 @@ static void witness_add(struct witness *witness, struct machine *machine, struct
 {
     struct buffer after = {0};
 
-    witness->holds = witness->holds && scope_proof_add(&witness->proof, command);
-    observe(&machine->txn, witness->scope, &after);
+    witness->holds = witness->holds && read_proof_add(&witness->proof, command);
+    observe(&machine->txn, witness->set, &after);
     if (witness->holds && !slice_equal(buffer_slice(&after), buffer_slice(&witness->before))) {
-        fail_msg("entry %zu of type %d has changed the scope '%.*s'", (size_t)machine->index,
-                 command_type_of(command), (int)witness->scope.prefix.size,
-                 witness->scope.prefix.data);
+        fail_msg("entry %zu of type %d has changed the read set '%.*s'", (size_t)machine->index,
+                 command_type_of(command), (int)witness->set.prefix.size, witness->set.prefix.data);
     }
     witness->accepted += witness->holds;
     witness->restores += witness->holds && command_replaces_state(command);
@@ -228,8 +228,8 @@ static void run_series(struct machine *machine, const struct backup *backup,
     machine_commit(machine);
     store_read_begin(machine->store, &before);
     for (struct witness *witness = witnesses; witness < witnesses + WITNESSES; witness++) {
-        witness->holds = scope_proof_begin(&witness->proof, &before, witness->scope);
-        observe(&before, witness->scope, &witness->before);
+        witness->holds = read_proof_begin(&witness->proof, &before, witness->set);
+        observe(&before, witness->set, &witness->before);
     }
     for (size_t i = 0; i < count; i++) {
         buffer_clear(&command);
@@ -242,14 +242,14 @@ static void run_series(struct machine *machine, const struct backup *backup,
         }
     }
     for (size_t k = 0; k < WITNESSES; k++) {
-        scope_proof_end(&witnesses[k].proof);
+        read_proof_end(&witnesses[k].proof);
     }
     assert_int_equal(store_read_end(&before), 0);
     buffer_deinit(&restore);
     buffer_deinit(&command);
 }
 
-static void no_accepted_command_changes_its_scope(void **state)
+static void no_accepted_command_changes_its_read_set(void **state)
 {
     struct witness witnesses[WITNESSES] = {0};
     struct backup backup = {0};
@@ -259,8 +259,8 @@ static void no_accepted_command_changes_its_scope(void **state)
     seed_from_environment();
     for (size_t i = 0; i < WITNESSES; i++) {
         witnesses[i].session = id_of(i % SESSIONS);
-        witnesses[i].scope.session = i < SESSIONS ? &witnesses[i].session : NULL;
-        witnesses[i].scope.prefix = text(i < SESSIONS ? "" : prefixes[i - SESSIONS]);
+        witnesses[i].set.session = i < SESSIONS ? &witnesses[i].session : NULL;
+        witnesses[i].set.prefix = text(i < SESSIONS ? "" : prefixes[i - SESSIONS]);
     }
     machine_open(&machine, 0);
     for (size_t i = 0; i < SERIES; i++) {
@@ -317,9 +317,9 @@ static void a_restore_says_whether_it_may_change_a_token(void **state)
     }
 }
 
-static void a_proof_gives_up_on_a_large_scope(void **state)
+static void a_proof_gives_up_on_a_large_read_set(void **state)
 {
-    struct scope_proof proof;
+    struct read_proof proof;
     struct machine machine;
 
     (void)state;
@@ -329,10 +329,9 @@ static void a_proof_gives_up_on_a_large_scope(void **state)
     }
     const uint64_t operations = machine.txn.work.operations;
 
-    assert_false(
-        scope_proof_begin(&proof, &machine.txn, (struct command_scope){.prefix = text("k/")}));
+    assert_false(read_proof_begin(&proof, &machine.txn, (struct read_set){.prefix = text("k/")}));
     assert_true(machine.txn.work.operations - operations < 5000);
-    scope_proof_end(&proof);
+    read_proof_end(&proof);
     machine_close(&machine);
 }
 
@@ -352,11 +351,11 @@ static void no_proof_begins_for_a_missing_key(void **state)
     machine_open(&machine, 0);
     kv_set(&machine.txn, 1, text("app/config"), text("v"), 0);
     for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
-        const struct command_scope scope = {.prefix = text(rows[i].key), .single = rows[i].single};
-        struct scope_proof proof;
+        const struct read_set set = {.prefix = text(rows[i].key), .single = rows[i].single};
+        struct read_proof proof;
 
-        assert_int_equal(scope_proof_begin(&proof, &machine.txn, scope), rows[i].expected);
-        scope_proof_end(&proof);
+        assert_int_equal(read_proof_begin(&proof, &machine.txn, set), rows[i].expected);
+        read_proof_end(&proof);
     }
     machine_close(&machine);
 }
@@ -364,9 +363,9 @@ static void no_proof_begins_for_a_missing_key(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(no_accepted_command_changes_its_scope),
+        cmocka_unit_test(no_accepted_command_changes_its_read_set),
         cmocka_unit_test(a_restore_says_whether_it_may_change_a_token),
-        cmocka_unit_test(a_proof_gives_up_on_a_large_scope),
+        cmocka_unit_test(a_proof_gives_up_on_a_large_read_set),
         cmocka_unit_test(no_proof_begins_for_a_missing_key),
     };
 

@@ -98,6 +98,8 @@ METRIC(FSM_SESSION_CREATE, SAMPLE, "fsm.session", "op=create",
 METRIC(FSM_SESSION_DESTROY, SAMPLE, "fsm.session", "op=destroy",
        "Milliseconds to apply the creation or destruction of a session")
 METRIC(FSM_TXN, SAMPLE, "fsm.txn", "", "Milliseconds to apply a transaction")
+METRIC(HTTP_CLIENT_BYTES, GAUGE, "http.client_bytes", "",
+       "Bytes of memory for the requests, responses and connections of all clients")
 METRIC(HTTP_CONNECTIONS, GAUGE, "http.connections", "", "Open HTTP connections")
 METRIC(GRPC_CONNECTIONS, GAUGE, "grpc.server.connections", "",
        "gRPC connections from Consul agents")

@@ -1,26 +1,4 @@
-/* Accounts for the memory that peers use.
- *
- * Links between servers have a second total of the same size, so that no client can take memory
- * from Raft. At a limit, a large request gets status 500. An HTTP/2 stream, an RPC call, a
- * response that cannot wait or a link may be aborted instead. The response to a read waits
- * (http_room.c). Beyond half of a limit, an address gets one such response at a time, so that
- * the other half remains for Patroni and for writes. Responses of up to 16 KiB, and small ones
- * over HTTP/1, never wait.
- *
- * A request on the HTTP ports is anonymous until its token has been found valid, and always
- * without ACLs. On the server port, it is anonymous if an agent relays it for a client that has
- * no valid token and may write nothing. The limits for one address apply separately to anonymous
- * requests. A client agent does not check the tokens that it relays. When anonymous requests
- * have used half of their part, it therefore streams each body of over 64 KiB that has a token,
- * and the server decides.
- *
- * The total does not include:
- * - A small request or response on an HTTP/1 connection, and up to 80 KiB of pipelined input.
- * - The state and buffers of TLS, and the kernel's socket buffers.
- * - The part of a streamed body that a client agent has not passed on, about 512 KiB at most.
- * - The listings for slow clients and the shared responses, which have their own totals.
- *
- * The first three grow with the number of connections, which http_anonymous.c bounds. */
+/* Keeps the account of the memory for clients, and decides which charges fit. */
 
 #include "server/net/budget.h"
 
@@ -32,32 +10,27 @@
 #include "server/base/log.h"
 #include "server/base/rate.h"
 
-struct budget_usage {
-    size_t trusted_bytes, anonymous_bytes;
-};
-
 struct budget {
     enum budget_kind kind;
-    struct budget_usage used;
-    struct budget_usage *total;
+    size_t used[2]; /* By budget_charge.anonymous, as are the totals. */
+    size_t *total;
     size_t references;
-    size_t response_count; /* see budget_count_response */
-    void *queue;
     unsigned char address[16];
+    max_align_t queues[]; /* See budget_queues. */
 };
 
 /* The totals are global because the memory belongs to the process, whichever port uses it. */
-static struct budget_usage requests_total, links_total;
+static size_t requests_total[2], links_total[2];
+static size_t pools[BUDGET_POOLS];
 
 struct budget *budget_new(enum budget_kind kind, const unsigned char *address)
 {
-    struct budget *budget = malloc(sizeof(*budget));
+    struct budget *budget =
+        calloc(1, sizeof(*budget) + (kind == BUDGET_LINK ? 0 : BUDGET_QUEUES_BYTES));
 
     if (budget != NULL) {
-        *budget = (struct budget){.kind = kind, .total = &requests_total, .references = 1};
-        if (kind == BUDGET_LINK) {
-            budget->total = &links_total;
-        }
+        *budget = (struct budget){.kind = kind, .references = 1};
+        budget->total = kind == BUDGET_LINK ? links_total : requests_total;
         memcpy(budget->address, address, sizeof(budget->address));
     }
     return budget;
@@ -66,16 +39,15 @@ struct budget *budget_new(enum budget_kind kind, const unsigned char *address)
 void budget_unref(struct budget *budget)
 {
     if (budget != NULL && --budget->references == 0) {
-        assert(budget->used.trusted_bytes == 0);
-        assert(budget->used.anonymous_bytes == 0);
-        assert(budget->queue == NULL);
+        assert(budget->used[false] == 0);
+        assert(budget->used[true] == 0);
         free(budget);
     }
 }
 
-void **budget_queue(struct budget *budget)
+void *budget_queues(struct budget *budget)
 {
-    return &budget->queue;
+    return budget->queues;
 }
 
 void budget_attach(struct budget_charge *charge, struct budget *budget)
@@ -88,18 +60,11 @@ void budget_attach(struct budget_charge *charge, struct budget *budget)
     }
 }
 
-/* Returns the counter in `usage` that includes the charge. */
-static size_t *usage_of(struct budget_usage *usage, const struct budget_charge *charge)
-{
-    return charge->anonymous ? &usage->anonymous_bytes : &usage->trusted_bytes;
-}
-
 /* Returns the bytes that count against the total. Anonymous clients can exceed their part with
  * small and forced charges, and that must take nothing from the other clients. */
-static size_t usage_sum(const struct budget_usage *total)
+static size_t usage_sum(const size_t *total)
 {
-    return total->trusted_bytes +
-           (size_t)min_u64(total->anonymous_bytes, BUDGET_ANONYMOUS_BYTES_MAX);
+    return total[false] + (size_t)min_u64(total[true], BUDGET_ANONYMOUS_BYTES_MAX);
 }
 
 void budget_force(struct budget_charge *charge, size_t bytes)
@@ -108,12 +73,9 @@ void budget_force(struct budget_charge *charge, size_t bytes)
         bytes = UINT32_MAX; /* This still exceeds every limit. */
     }
     if (charge->budget != NULL && bytes != charge->bytes) {
-        size_t *peer = usage_of(&charge->budget->used, charge);
-        size_t *total = usage_of(charge->budget->total, charge);
-
-        assert(*peer >= charge->bytes);
-        *peer = *peer - charge->bytes + bytes;
-        *total = *total - charge->bytes + bytes;
+        assert(charge->budget->used[charge->anonymous] >= charge->bytes);
+        charge->budget->used[charge->anonymous] += bytes - charge->bytes;
+        charge->budget->total[charge->anonymous] += bytes - charge->bytes;
     }
     charge->bytes = (uint32_t)bytes;
 }
@@ -129,35 +91,32 @@ void budget_set_anonymous(struct budget_charge *charge, bool anonymous)
     }
 }
 
-static bool total_is_scarce(bool anonymous)
+bool budget_is_scarce(bool anonymous)
 {
-    return (anonymous && requests_total.anonymous_bytes > BUDGET_ANONYMOUS_BYTES_MAX / 2) ||
-           usage_sum(&requests_total) > BUDGET_TOTAL_BYTES_MAX - BUDGET_ANONYMOUS_BYTES_MAX / 2;
+    return (anonymous && requests_total[true] > BUDGET_ANONYMOUS_BYTES_MAX / 2) ||
+           usage_sum(requests_total) > BUDGET_TOTAL_BYTES_MAX - BUDGET_ANONYMOUS_BYTES_MAX / 2;
 }
 
-bool budget_is_scarce(void)
+void budget_warn(const struct budget_charge *charge, enum budget_action action)
 {
-    return total_is_scarce(true);
-}
-
-static void budget_warn(const struct budget *peer, bool refuses)
-{
+    static const char *const actions[] = {"refusing requests", "delaying responses",
+                                          "closing connections that do not read",
+                                          "closing the oldest connections without a token"};
     static const struct rate lines = {.limited = true, .per_second = 0.1, .burst = 1};
     static const unsigned char zeros[12];
-    static struct rate_bucket warnings[BUDGET_LINK + 1][2];
+    static struct rate_bucket warnings[BUDGET_LINK + 1][BUDGET_ACTIONS];
+    const struct budget *peer = charge->budget;
     char ip[INET6_ADDRSTRLEN] = "";
 
-    if (rate_take(&warnings[peer->kind][refuses], &lines, uv_hrtime())) {
+    if (peer != NULL && rate_take(&warnings[peer->kind][action], &lines, uv_hrtime())) {
         (void)uv_inet_ntop(memcmp(peer->address + 4, zeros, sizeof(zeros)) == 0 ? AF_INET
                                                                                 : AF_INET6,
                            peer->address, ip, sizeof(ip));
         log_write(LOG_WARN, "agent.server",
                   "%s on the %s port because they hold too much memory; check "
                   "the clients on that host: from=%s bytes=%zu total_bytes=%zu",
-                  refuses ? "refusing requests" : "delaying responses",
-                  peer->kind == BUDGET_HTTP ? "HTTP" : "server", ip,
-                  peer->used.trusted_bytes + peer->used.anonymous_bytes,
-                  peer->total->trusted_bytes + peer->total->anonymous_bytes);
+                  actions[action], peer->kind == BUDGET_HTTP ? "HTTP" : "server", ip,
+                  peer->used[false] + peer->used[true], peer->total[false] + peer->total[true]);
     }
 }
 
@@ -172,8 +131,8 @@ static size_t budget_extra(size_t bytes)
 
 static bool budget_admits(const struct budget_charge *charge)
 {
-    const struct budget_usage *total = charge->budget->total;
-    const size_t peer_bytes = *usage_of(&charge->budget->used, charge);
+    const size_t *total = charge->budget->total;
+    const size_t peer_bytes = charge->budget->used[charge->anonymous];
     size_t extra = budget_extra(charge->bytes);
     const bool small = extra > 0;
 
@@ -186,7 +145,7 @@ static bool budget_admits(const struct budget_charge *charge)
     if (small || peer_bytes <= BUDGET_RESERVED_BYTES) {
         extra += BUDGET_RESERVES_BYTES_MAX;
     }
-    if (charge->anonymous && total->anonymous_bytes > BUDGET_ANONYMOUS_BYTES_MAX + extra) {
+    if (charge->anonymous && total[true] > BUDGET_ANONYMOUS_BYTES_MAX + extra) {
         return false;
     }
     return usage_sum(total) <= BUDGET_TOTAL_BYTES_MAX + extra;
@@ -200,50 +159,27 @@ bool budget_set(struct budget_charge *charge, size_t bytes)
     if (charge->budget == NULL || !grows || budget_admits(charge)) {
         return true;
     }
-    budget_warn(charge->budget, true);
+    budget_warn(charge, BUDGET_REFUSE);
     return false;
 }
 
-void budget_count_response(const struct budget_charge *charge, bool begins)
+bool budget_is_crowded(const struct budget_charge *charge)
 {
-    if (charge->budget != NULL && begins) {
-        charge->budget->response_count++;
-    } else if (charge->budget != NULL) {
-        charge->budget->response_count--;
-    }
+    const size_t peer_bytes = charge->budget == NULL ? 0 : charge->budget->used[charge->anonymous];
+
+    return peer_bytes > BUDGET_PEER_BYTES_MAX / 2 ||
+           (peer_bytes > BUDGET_RESERVED_BYTES && budget_is_scarce(charge->anonymous));
 }
 
-bool budget_has_response(const struct budget_charge *charge)
-{
-    return charge->budget != NULL && charge->budget->response_count > 0;
-}
-
-bool budget_has_room(const struct budget_charge *charge, size_t bytes)
+bool budget_fits(const struct budget_charge *charge, size_t bytes)
 {
     struct budget_charge trial = {.budget = charge->budget, .anonymous = charge->anonymous};
 
-    if (trial.budget == NULL) {
-        return true;
-    }
-    const size_t peer_bytes = *usage_of(&trial.budget->used, &trial);
-    const bool crowded = peer_bytes > BUDGET_PEER_BYTES_MAX / 2 ||
-                         (peer_bytes > BUDGET_RESERVED_BYTES && total_is_scarce(trial.anonymous));
-
-    if (crowded && budget_has_response(charge)) {
-        return false;
-    }
     budget_force(&trial, bytes);
-    const bool fits = budget_admits(&trial);
+    const bool fits = trial.budget == NULL || budget_admits(&trial);
 
     budget_force(&trial, 0);
     return fits;
-}
-
-void budget_note_delay(const struct budget_charge *charge)
-{
-    if (charge->budget != NULL) {
-        budget_warn(charge->budget, false);
-    }
 }
 
 void budget_release(struct budget_charge *charge)
@@ -251,4 +187,28 @@ void budget_release(struct budget_charge *charge)
     budget_force(charge, 0);
     budget_unref(charge->budget);
     charge->budget = NULL;
+}
+
+void budget_pool_set(enum budget_pool pool, size_t *counted, size_t bytes)
+{
+    assert(pools[pool] >= *counted);
+    pools[pool] = pools[pool] - *counted + bytes;
+    *counted = bytes;
+}
+
+bool budget_pool_is_full(enum budget_pool pool, size_t bytes)
+{
+    const size_t bytes_max =
+        pool == BUDGET_CONNS ? BUDGET_CONNS_BYTES_MAX : BUDGET_SHARED_BYTES_MAX;
+
+    /* A pool always gets a quarter of its size, or a flood could keep new clients out. */
+    return pools[pool] + bytes > bytes_max ||
+           (pools[pool] + bytes > bytes_max / 4 &&
+            budget_client_bytes() + bytes > BUDGET_ACCOUNT_BYTES_MAX);
+}
+
+size_t budget_client_bytes(void)
+{
+    return requests_total[false] + requests_total[true] + pools[BUDGET_CONNS] +
+           pools[BUDGET_SHARED];
 }

@@ -1,21 +1,27 @@
 #ifndef SERVER_NET_BUDGET_H
 #define SERVER_NET_BUDGET_H
 
-/* Bounds the memory that peers can make an agent hold. Each peer, which is an IP address, has a
- * budget for the server port and one for the HTTP ports. All of them count towards one total for
- * the process. An object that holds memory for a peer embeds a struct budget_charge and keeps it up
- * to date.
+/* The account of all memory that an agent uses for its clients. All code runs on the event loop
+ * thread. docs/reference/limits.md explains the limits, and lists what is not counted.
  *
- * Large charges are refused earlier than small ones, and a peer that holds little is refused last.
- * A flood of large requests therefore does not stop session renewals, and one peer does not lock
- * out another. Clients without a credential get only a part of the total. All code runs on the
- * event loop thread. */
+ * Requests and responses are charged to their peer, which is an IP address. A peer has a budget for
+ * the server port and one for the HTTP ports. An object that owns memory for a peer embeds a struct
+ * budget_charge and keeps it up to date. Large charges are refused earlier than small ones, and a
+ * peer that has little is refused last. A flood of large requests therefore does not stop session
+ * renewals, and one peer does not lock out another.
+ *
+ * Memory for which no one peer is to blame is in a pool. It never causes a refusal, because the
+ * pool's owner can reclaim it. */
 
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
 enum {
+    /* The pools shrink when all memory for clients exceeds this. */
+    BUDGET_ACCOUNT_BYTES_MAX = 384 * 1024 * 1024,
+    BUDGET_CONNS_BYTES_MAX = 192 * 1024 * 1024,
+    BUDGET_SHARED_BYTES_MAX = 64 * 1024 * 1024,
     /* Maximum memory that an agent holds for the requests and responses of one IP address. */
     BUDGET_PEER_BYTES_MAX = 96 * 1024 * 1024,
     /* Maximum memory that an agent holds for the requests and responses of all IP addresses. */
@@ -43,6 +49,7 @@ enum {
     /* Memory that an IP address may always use for small requests. Each address needs a connection,
      * so the open file limit bounds the sum. */
     BUDGET_GUARANTEED_BYTES = 256 * 1024,
+    BUDGET_QUEUES_BYTES = 512,
 };
 
 enum budget_kind {
@@ -50,6 +57,14 @@ enum budget_kind {
     BUDGET_SERVER, /* An agent on the server port. */
     /* Another server's links. They have their own total, so that no client can starve Raft. */
     BUDGET_LINK,
+};
+
+enum budget_action { BUDGET_REFUSE, BUDGET_DELAY, BUDGET_EVICT, BUDGET_CLOSE, BUDGET_ACTIONS };
+
+enum budget_pool {
+    BUDGET_CONNS,  /* The connections without a credential. The oldest are closed. */
+    BUDGET_SHARED, /* Shared and kept responses. The least recently used are freed. */
+    BUDGET_POOLS,
 };
 
 struct budget;
@@ -67,9 +82,9 @@ struct budget_charge {
 struct budget *budget_new(enum budget_kind kind, const unsigned char *address);
 /* Drops a reference. Accepts NULL. */
 void budget_unref(struct budget *budget);
-/* Returns the location in which the HTTP server keeps the peer's queue of deferred work. It starts
- * as NULL, and is valid as long as the budget. */
-void **budget_queue(struct budget *budget);
+/* Returns BUDGET_QUEUES_BYTES for the HTTP server's queues of the peer's deferred work. They start
+ * zeroed, and are valid as long as the budget. A link's budget has none. */
+void *budget_queues(struct budget *budget);
 
 /* Ties an unused `charge` to the peer's `budget`, and takes a reference to it. If `budget` is NULL,
  * the charge is never refused. */
@@ -82,19 +97,22 @@ bool budget_set(struct budget_charge *charge, size_t bytes);
 void budget_force(struct budget_charge *charge, size_t bytes);
 /* Moves the charge into or out of the part for clients without a credential. */
 void budget_set_anonymous(struct budget_charge *charge, bool anonymous);
-/* Returns true if clients without a credential have used half of what is available to them. */
-bool budget_is_scarce(void);
-/* Notes that the peer of `charge` has begun or ceased to have a response that is not sent yet. */
-void budget_count_response(const struct budget_charge *charge, bool begins);
-/* Returns true if the peer of `charge` has such a response. */
-bool budget_has_response(const struct budget_charge *charge);
-/* Returns true if a response that can wait may take `bytes` now, from the same part as `charge`.
- * Beyond half of a limit, a peer gets one such response at a time. The other half remains for what
- * cannot wait. */
-bool budget_has_room(const struct budget_charge *charge, size_t bytes);
-/* Logs a rate-limited warning that a response for the peer of `charge` waits for memory. */
-void budget_note_delay(const struct budget_charge *charge);
+/* Returns true if all peers together have used most of what is available to such charges. */
+bool budget_is_scarce(bool anonymous);
+/* Returns true if the peer of `charge` may take `bytes` more, from the same part as `charge`. */
+bool budget_fits(const struct budget_charge *charge, size_t bytes);
+/* Returns true if that peer has used half of what is available to it. */
+bool budget_is_crowded(const struct budget_charge *charge);
+/* Logs a rate-limited warning about the peer of `charge`, if it has one. */
+void budget_warn(const struct budget_charge *charge, enum budget_action action);
 /* Returns the bytes and the reference, and zeroes `charge`. Accepts a zeroed charge. */
 void budget_release(struct budget_charge *charge);
+
+/* Changes an object's part of the pool, which it remembers in `*counted`, to `bytes`. */
+void budget_pool_set(enum budget_pool pool, size_t *counted, size_t bytes);
+/* Returns true if the pool's owner must reclaim memory before it takes `bytes` more. */
+bool budget_pool_is_full(enum budget_pool pool, size_t bytes);
+/* Returns the bytes of all charges and pools, except those of links. */
+size_t budget_client_bytes(void);
 
 #endif

@@ -8,10 +8,10 @@
 #include "server/net/tcp.h"
 
 enum {
-    /* The handshakes get one more turn for each such period that other work has taken, up to a
+    /* The handshakes get one more batch for each such period that other work has taken, up to a
      * maximum. They would otherwise time out on a server whose iterations are long. */
-    HANDSHAKE_TURN_MS = 16,
-    HANDSHAKE_TURNS_MAX = 16,
+    HANDSHAKE_BATCH_MS = 16,
+    HANDSHAKE_BATCHES_MAX = 16,
     /* The handshakes pause for at most this long while connections arrive. */
     HANDSHAKE_YIELD_MS = 2,
 };
@@ -24,7 +24,7 @@ void handshake_cancel(struct handshake *handshake)
     }
 }
 
-/* Returns the next port in turn that has waiting handshakes, or HANDSHAKE_PORTS if none has. */
+/* Returns the next port in batch that has waiting handshakes, or HANDSHAKE_PORTS if none has. */
 static size_t queue_next_port(const struct handshake_queue *queue)
 {
     for (size_t i = 0; i < HANDSHAKE_PORTS; i++) {
@@ -37,12 +37,12 @@ static size_t queue_next_port(const struct handshake_queue *queue)
     return HANDSHAKE_PORTS;
 }
 
-/* A whole turn goes to one port. If the steps alone were divided, a flood of them on one port
+/* A whole batch goes to one port. If the steps alone were divided, a flood of them on one port
  * would make the other begin more handshakes than it can complete. */
-static void queue_run_turn(struct handshake_queue *queue, size_t port)
+static void queue_run_batch(struct handshake_queue *queue, size_t port)
 {
-    size_t steps = HANDSHAKE_TURN_STEPS;
-    size_t starts = HANDSHAKE_TURN_STARTS;
+    size_t steps = HANDSHAKE_BATCH_STEPS;
+    size_t starts = HANDSHAKE_BATCH_STARTS;
     struct handshake *next;
 
     while (steps > 0 && (next = TAILQ_FIRST(&queue->steps[port])) != NULL) {
@@ -61,14 +61,15 @@ static void queue_run_turn(struct handshake_queue *queue, size_t port)
     }
 }
 
-/* Returns how many turns the handshakes get in this iteration, after `waited_ms` of other work. */
-static size_t queue_turns(bool accepted, uint64_t waited_ms)
+/* Returns how many batches the handshakes get in this iteration, after `waited_ms` of other work.
+ */
+static size_t queue_batches(bool accepted, uint64_t waited_ms)
 {
     /* Since version 1.45, libuv accepts only one connection in each iteration. */
     if (accepted && waited_ms < HANDSHAKE_YIELD_MS) {
         return 0;
     }
-    return (size_t)min_u64(1 + waited_ms / HANDSHAKE_TURN_MS, HANDSHAKE_TURNS_MAX);
+    return (size_t)min_u64(1 + waited_ms / HANDSHAKE_BATCH_MS, HANDSHAKE_BATCHES_MAX);
 }
 
 /* Runs once in each event loop iteration while handshakes wait. */
@@ -76,18 +77,18 @@ static void queue_on_idle(uv_idle_t *idle)
 {
     struct handshake_queue *queue = idle->data;
     const uint64_t waited_ms = duration_since_ms(queue->waiting_since_ms, uv_now(idle->loop));
-    size_t turns = queue_turns(queue->accepted, waited_ms);
+    size_t batches = queue_batches(queue->accepted, waited_ms);
     size_t port;
 
     queue->accepted = false;
-    if (turns == 0) {
+    if (batches == 0) {
         return;
     }
-    for (; turns > 0 && (port = queue_next_port(queue)) != HANDSHAKE_PORTS; turns--) {
+    for (; batches > 0 && (port = queue_next_port(queue)) != HANDSHAKE_PORTS; batches--) {
         queue->next_port = (port + 1) % HANDSHAKE_PORTS;
-        queue_run_turn(queue, port);
+        queue_run_batch(queue, port);
     }
-    uv_update_time(idle->loop); /* The handshakes' own time must not earn them turns. */
+    uv_update_time(idle->loop); /* The handshakes' own time must not earn them batches. */
     queue->waiting_since_ms = uv_now(idle->loop);
     if (queue_next_port(queue) == HANDSHAKE_PORTS) {
         (void)uv_idle_stop(idle); /* Cannot fail. */

@@ -4,9 +4,10 @@
 /* The queue for the TLS handshakes of incoming connections, which all listeners of an agent share.
  *
  * A handshake costs about as much as fifty requests, and anybody can begin one. Each event loop
- * iteration therefore gives the handshakes only a "turn" of work. The ports alternate with the
- * turns, so a flood on one port leaves half of them to the other. Within a port, the order is that
- * of arrival. Other servers bypass the queue (port_prefer). All code runs on the event loop thread.
+ * iteration therefore gives the handshakes only a "batch" of work. The ports alternate with the
+ * batches, so a flood on one port leaves half of them to the other. Within a port, the order is
+ * that of arrival. Other servers bypass the queue (port_prefer). All code runs on the event loop
+ * thread.
  */
 
 #include <stdbool.h>
@@ -17,12 +18,12 @@
 #include "server/net/stream.h"
 
 enum {
-    /* Number of handshakes that begin in one turn. */
-    HANDSHAKE_TURN_STARTS = 2,
-    /* Number of times that one turn processes input. A handshake needs two or three such steps, so
+    /* Number of handshakes that begin in one batch. */
+    HANDSHAKE_BATCH_STARTS = 2,
+    /* Number of times that one batch processes input. A handshake needs two or three such steps, so
      * the steps keep up with the starts. The limits are separate, so that a peer which sends its
      * handshake byte by byte cannot keep new connections out. */
-    HANDSHAKE_TURN_STEPS = 3 * HANDSHAKE_TURN_STARTS,
+    HANDSHAKE_BATCH_STEPS = 3 * HANDSHAKE_BATCH_STARTS,
 };
 
 enum handshake_port { HANDSHAKE_SERVER_PORT, HANDSHAKE_HTTPS, HANDSHAKE_PORTS };
@@ -42,7 +43,7 @@ TAILQ_HEAD(handshake_list, handshake);
 struct handshake_queue {
     uv_idle_t idle; /* Active while a handshake waits. */
     struct handshake_list starts[HANDSHAKE_PORTS], steps[HANDSHAKE_PORTS];
-    size_t next_port;          /* The port that is offered the next turn. */
+    size_t next_port;          /* The port that is offered the next batch. */
     bool accepted;             /* See handshake_queue_yield. */
     uint64_t waiting_since_ms; /* When `idle` last advanced the handshakes, or was started. */
 };

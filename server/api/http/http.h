@@ -323,7 +323,7 @@ void http_server_refuse_requests(struct http_server *http);
 /* Closes all listeners and connections and cancels their requests. The memory is released later,
  * once the event loop has closed the server's handles. Accepts NULL. */
 void http_server_free(struct http_server *http);
-/* Updates the gauges for open connections and waiting blocking queries. */
+/* Updates the gauges for open connections, waiting blocking queries and the clients' memory. */
 void http_server_metrics(struct http_server *http);
 
 struct http_param {
@@ -393,12 +393,12 @@ struct slice http_param_value(const struct http_request *request, const char *na
  * and body when it starts to wait. They are therefore not available when http_read_spec.run is
  * called again after the wait. */
 struct slice http_header(const struct http_request *request, const char *name);
-/* Returns true if the request's User-Agent is Patroni's. Any client can claim that, so it must
- * never grant more than a limited allowance. */
+/* Returns true if the request says that it is Patroni's, and not its fence's. No limit may depend
+ * on this function. */
 bool http_is_from_patroni(const struct http_request *request);
-/* Returns true if it is that of a fence. Such a request also counts as Patroni's, so that it gets
- * the same priority, but it says nothing about Patroni. */
-bool http_is_from_fence(const struct http_request *request);
+bool http_is_from_fence(const struct http_request *request); /* Likewise, for the fence. */
+/* Returns true if the request's class (http_class.h) counts against Patroni's quotas. */
+bool http_has_own_quotas(const struct http_request *request);
 
 /* Appends all query parameters to `out`, sorted by name and escaped as by Go's
  * url.Values.Encode. */
@@ -789,11 +789,11 @@ void http_spool_shut(struct http_spool *spool);
  * concurrent uploads. Accepts NULL. */
 void http_spool_free(struct http_spool *spool);
 
-/* At most HTTP_SAVES_MAX snapshot files may be created or sent to clients at the same time. This
- * function reserves one of these slots for the request. If none is available, responds with 503 and
- * returns false. */
-bool http_save_admit(struct http_request *request);
-/* Releases the reservation made by http_save_admit. Call this function once the file has been
+/* Admits a snapshot upload if `archives` is true. Otherwise reserves one of the HTTP_SAVES_MAX
+ * slots for creating or sending a snapshot file. If there is none, responds with 503 and returns
+ * false. */
+bool http_slot_admit(struct http_request *request, bool archives);
+/* Releases the reservation made by http_slot_admit. Call this function once the file has been
  * created. http_reply_file makes its own reservation while it sends the file. */
 void http_save_release(struct http_request *request);
 /* Responds with 200 and the first `bytes` bytes of a file. Takes ownership of `fd`. `meta` may be

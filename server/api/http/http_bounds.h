@@ -99,11 +99,13 @@ enum {
     HTTP_CHUNKS_WANTED_MS = 1000,
     /* Interval between checks for clients that read a streamed listing too slowly. */
     HTTP_CHUNKS_TICK_MS = 1000,
-    /* Maximum size of a listing that is buffered for one stalled client. Beyond it, the connection
-     * is closed. */
-    HTTP_CHUNKS_COPY_BYTES_MAX = 64 * 1024 * 1024,
-    /* Maximum total size of the listings that are buffered for all stalled clients. */
-    HTTP_CHUNKS_COPIES_BYTES_MAX = 256 * 1024 * 1024,
+    /* Reads leave this much of a crowded peer's budget to what cannot wait. Buffering the rest of a
+     * listing leaves more, so that a slow client does not stop its peer's other reads. */
+    HTTP_READS_SPARE_BYTES = 24 * 1024 * 1024,
+    HTTP_CHUNKS_SPARE_BYTES = 32 * 1024 * 1024,
+    /* A stalled client is closed once that rest has not fitted for this long, or for
+     * HTTP_CHUNKS_STALL_MS while other listings are waiting for a snapshot. */
+    HTTP_CHUNKS_STARVED_MS = 30 * 1000,
 };
 
 /* The limit for a body that is not kept in memory. The free disk space bounds a spooled body. The

@@ -1,15 +1,14 @@
-/* Bounds the memory that one peer can take from the others.
+/* Enters the memory of the HTTP server's clients into the account (budget.h).
  *
- * The memory of requests and of unread responses is charged to the peer's budget (budget.h).
- * Small ones on a direct connection are free, so that they are never refused. Such a connection
- * carries one request at a time, so the limits on connections and http_anonymous.c bound them. */
+ * Requests and unread responses are charged to their peer. Small ones on a direct connection are
+ * free, so that they are never refused. Such a connection carries one request at a time, so the
+ * quotas of connections bound them for one address. */
 
 #include <stdlib.h>
 
+#include "kv/util/macros.h"
 #include "server/api/http/http_admission.h"
 #include "server/api/http/http_conn.h"
-#include "server/api/http/http_dispatch.h"
-#include "server/api/http/http_internal.h"
 #include "server/api/http/http_relay.h"
 
 static const char REFUSAL[] = "too many requests are in progress";
@@ -28,34 +27,14 @@ size_t http_conn_cost(const struct http_conn *conn)
      * HTTP_PIPELINE_BYTES_MAX bounds it until its turn comes. */
     if (http_conn_is_direct(conn)) {
         const size_t bytes = state + conn->in.size;
+        /* Thousands of bodies can wait for another datacenter. */
+        const bool lasts = conn->private.relay != NULL && conn->http->options.router != NULL &&
+                           conn->request.owned_bytes > 0;
 
-        return bytes <= BUDGET_SMALL_BYTES ? 0 : bytes;
+        return bytes <= BUDGET_SMALL_BYTES && !lasts ? 0 : bytes;
     }
     return state + buffer_cost(&conn->in) + buffer_cost(&conn->ahead) +
            (conn->call != NULL ? http_call_cost(conn) : 0);
-}
-
-static bool request_is_anonymous(const struct http_request *request)
-{
-    const bool has_valid_token = http_has_own_token(request);
-
-    if (request->conn->agent == NULL) {
-        return !has_valid_token;
-    }
-    /* The server port has admitted the agent, but that says nothing about the agent's clients. */
-    return !has_valid_token && !request->private->route->relayed &&
-           !caller_may_write_something(&request->caller) &&
-           http_header(request, HTTP_RELAYED_HEADER).size > 0;
-}
-
-void http_conn_classify(struct http_conn *conn)
-{
-    const bool anonymous = request_is_anonymous(&conn->request);
-
-    budget_set_anonymous(&conn->charge, anonymous);
-    if (!anonymous) {
-        http_anonymous_trust(conn);
-    }
 }
 
 bool http_charge(const struct http_conn *conn, struct budget_charge *charge, size_t bytes)
@@ -147,4 +126,75 @@ bool http_body_charge(struct http_body *body, const struct http_conn *conn)
     }
     budget_release(&body->charge); /* Another peer may still send this body, and pays then. */
     return false;
+}
+
+void http_evict(struct http_conn *conn, struct http_h2 *h2, enum budget_action action)
+{
+    if (h2 != NULL) {
+        budget_warn(h2_output(h2->session).charge, action);
+        h2_close(h2->session);
+    } else if (conn != NULL) {
+        budget_warn(&conn->charge, action);
+        http_conn_close(conn);
+    }
+}
+
+/* --- connections without a credential ---
+ *
+ * No quota stops a client that has many addresses, so these connections are in a pool. If it is
+ * full, the oldest are closed. Refusing the newest would lock out the clients that have yet to send
+ * their token. The clients on the agent's own host, such as Patroni, do not count. Nor does anybody
+ * without ACLs, where no client could show a credential. */
+
+enum { TLS_BYTES = 64 * 1024 }; /* An estimate, because OpenSSL does not report its memory. */
+
+void http_anonymous_leave(struct http_server *http, struct http_anonymous *member)
+{
+    if (member->bytes > 0) {
+        TAILQ_REMOVE(&http->anonymous, member, entry);
+        budget_pool_set(BUDGET_CONNS, &member->bytes, 0);
+    }
+}
+
+static void anonymous_set(struct http_server *http, struct http_anonymous *member, size_t bytes)
+{
+    if (member->bytes == 0) {
+        TAILQ_INSERT_TAIL(&http->anonymous, member, entry);
+    }
+    budget_pool_set(BUDGET_CONNS, &member->bytes, bytes);
+    while (!TAILQ_EMPTY(&http->anonymous) && budget_pool_is_full(BUDGET_CONNS, 0)) {
+        struct http_anonymous *oldest = TAILQ_FIRST(&http->anonymous);
+
+        http_anonymous_leave(http, oldest);
+        if (oldest->is_h2) {
+            http_evict(NULL, CONTAINER_OF(oldest, struct http_h2, anonymous), BUDGET_CLOSE);
+        } else {
+            http_evict(CONTAINER_OF(oldest, struct http_conn, anonymous), NULL, BUDGET_CLOSE);
+        }
+    }
+}
+
+void http_anonymous_count(struct http_conn *conn)
+{
+    const size_t request = conn->private.text_bytes + conn->request.owned_bytes + conn->in.size;
+    const size_t response = conn->state == HTTP_CONN_WRITE ? conn->write_queued : 0;
+
+    /* A request or a response that is larger than a small one is charged to its peer. */
+    anonymous_set(conn->http, &conn->anonymous,
+                  sizeof(*conn) + (conn->https ? TLS_BYTES : 0) + conn->ahead.size +
+                      min_u64(request, BUDGET_SMALL_BYTES) + min_u64(response, BUDGET_SMALL_BYTES));
+}
+
+void http_anonymous_pass_on(struct http_conn *conn, struct http_h2 *h2)
+{
+    if (conn->anonymous.bytes > 0) {
+        h2->anonymous.is_h2 = true;
+        /* Each connection may come from another address, and use that one's guaranteed memory. */
+        anonymous_set(conn->http, &h2->anonymous, TLS_BYTES + BUDGET_GUARANTEED_BYTES);
+    }
+}
+
+void http_anonymous_trust(struct http_conn *conn)
+{
+    http_anonymous_leave(conn->http, conn->h2 != NULL ? &conn->h2->anonymous : &conn->anonymous);
 }

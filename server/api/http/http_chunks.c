@@ -7,11 +7,8 @@
  *
  * An open snapshot prevents the database from reusing free pages, so a slow client must not hold
  * one for long. After a client has stalled for HTTP_CHUNKS_STALL_MS (less if other listings are
- * queued), the stream buffers the rest of the listing, up to a limit, and closes the snapshot.
- *
- * Snapshots and buffer memory are shared fairly among client addresses. The next snapshot goes to
- * the address that holds the fewest. If the buffers grow too large in total, the address that uses
- * the most memory loses a connection. */
+ * queued), the stream buffers the rest of the listing within its peer's budget, and closes the
+ * snapshot. The next snapshot goes to the address that has the fewest. */
 
 #include <assert.h>
 #include <limits.h>
@@ -88,9 +85,7 @@ static void chunks_free(struct http_chunks *chunks)
     chunks_close_snapshot(chunks);
     TAILQ_REMOVE(chunks->state == HTTP_CHUNKS_QUEUED ? &http->streams_queued : &http->streams,
                  chunks, entry);
-    assert(http->stream_copied_bytes >= chunks->copied_bytes);
-    http->stream_copied_bytes -= chunks->copied_bytes;
-    chunks_client(chunks)->stream_copied_bytes -= chunks->copied_bytes;
+    budget_release(&chunks->charge);
     http_chunk_deinit(&chunks->chunk);
     http_chunk_deinit(&chunks->scout);
     buffer_deinit(&chunks->body);
@@ -112,8 +107,7 @@ static void chunks_attach(struct http_chunks *chunks)
     private->chunks = chunks;
 }
 
-void http_chunks_start(struct http_request *request, const struct consensus_freshness *freshness,
-                       bool first)
+void http_chunks_start(struct http_request *request, const struct consensus_freshness *freshness)
 {
     struct http_server *http = request->conn->http;
     struct http_chunks *chunks = calloc(1, sizeof(*chunks));
@@ -125,9 +119,10 @@ void http_chunks_start(struct http_request *request, const struct consensus_fres
     }
     chunks->request = request;
     chunks->freshness = *freshness;
-    chunks->first = first;
+    budget_attach(&chunks->charge, request->conn->charge.budget);
+    budget_set_anonymous(&chunks->charge, request->conn->charge.anonymous);
     chunks_attach(chunks);
-    if (first) {
+    if (http_limits_of(request->conn)->lists_first) {
         TAILQ_INSERT_HEAD(&http->streams_queued, chunks, entry);
     } else {
         TAILQ_INSERT_TAIL(&http->streams_queued, chunks, entry);
@@ -159,7 +154,7 @@ void http_list_local(struct http_request *request,
     if (chunk.done && store_ok(&txn)) {
         http_read_reply(request, &result, &(struct consensus_freshness){0});
     } else {
-        http_chunks_start(request, &(struct consensus_freshness){0}, false);
+        http_chunks_start(request, &(struct consensus_freshness){0});
     }
     http_chunk_deinit(&chunk);
     buffer_deinit(&result.body);
@@ -204,26 +199,30 @@ static bool chunks_read(struct http_chunks *chunks, struct http_chunk *chunk)
         http_conn_close(conn);
         return false;
     }
-    http_read_unwatch(request);
-    chunks_free(chunks);
-    http_conn_enter(conn);
+    http_chunks_cancel(request);
     http_request_set_phase(request, HTTP_PHASE_HANDLER);
     if (rc != STORE_OK) {
         http_read_fail(request, rc);
     } else {
         http_reply_denied(request);
     }
-    http_conn_leave(conn);
     return false;
 }
 
-/* Frees the stream, and starts the listing again once there is memory for it. */
-static void chunks_wait_for_room(struct http_chunks *chunks)
+/* Charges the output so far. If that does not fit, frees the stream and returns false. The listing
+ * then starts again once there is memory for it. */
+static bool chunks_take_room(struct http_chunks *chunks)
 {
     struct http_request *request = chunks->request;
 
-    chunks_free(chunks);
+    budget_force(&chunks->charge, 0);
+    if (http_room_admit(request, NULL, chunks->body.size)) {
+        budget_force(&chunks->charge, chunks->body.size);
+        return true;
+    }
+    http_chunks_cancel(request);
     http_room_wait(request);
+    return false;
 }
 
 /* Opens a store snapshot and, for a blocking query, starts watching for later changes. */
@@ -232,10 +231,6 @@ static void chunks_begin(struct http_chunks *chunks)
     struct http_request *request = chunks->request;
     struct http_server *http = chunks_server(chunks);
 
-    if (!http_room_is_free(request)) {
-        chunks_wait_for_room(chunks);
-        return;
-    }
     if (request->private->is_local_listing) {
         chunks->chunk.indexed = true;
         filter_restart(request->filter);
@@ -266,7 +261,6 @@ static void chunks_begin(struct http_chunks *chunks)
 static bool chunks_parks(struct http_chunks *chunks, uint64_t index)
 {
     struct http_request *request = chunks->request;
-    struct http_conn *conn = request->conn;
 
     if (!http_read_blocks(request, index)) {
         http_read_unwatch(request);
@@ -278,16 +272,13 @@ static bool chunks_parks(struct http_chunks *chunks, uint64_t index)
         http_read_repeat(request);
         return true;
     }
-    http_conn_enter(conn);
     http_read_park_at(request, index);
-    http_conn_leave(conn);
     return true;
 }
 
 static void chunks_respond_whole(struct http_chunks *chunks)
 {
     struct http_request *request = chunks->request;
-    struct http_conn *conn = request->conn;
     const struct consensus_freshness freshness = chunks->freshness;
     struct http_read_result result = {
         .status = http_chunk_status(&chunks->chunk),
@@ -304,13 +295,11 @@ static void chunks_respond_whole(struct http_chunks *chunks)
     http_read_unwatch(request);
     chunks->body = (struct buffer){0};
     chunks_free(chunks);
-    http_conn_enter(conn);
     http_request_set_phase(request, HTTP_PHASE_HANDLER);
     if (!result.deferred) {
         http_read_reply(request, &result, &freshness);
     }
     buffer_deinit(&result.body);
-    http_conn_leave(conn);
 }
 
 /* Sends whatever the caller has put into http->out, such as the response head, followed by `bytes`
@@ -344,6 +333,7 @@ static void chunks_send(struct http_chunks *chunks)
 {
     chunks->last = chunks->chunk.done;
     chunks->sent_bytes += chunks->body.size;
+    budget_force(&chunks->charge, 0); /* The connection is charged for what it cannot send. */
     chunks_send_chunk(chunks, &chunks->body);
 }
 
@@ -380,6 +370,7 @@ static void chunks_pack(struct http_chunks *chunks)
     chunks->sent_bytes += next.size;
     if (all && chunks->whole == NULL) {
         buffer_deinit(&chunks->body);
+        budget_force(&chunks->charge, 0);
         chunks->taken = 0;
     }
     /* Compressors are limited in number, so release this one as soon as the output is complete,
@@ -450,11 +441,7 @@ static void chunks_open(struct http_chunks *chunks, uint64_t index)
 {
     struct http_request *request = chunks->request;
 
-    if (chunks_parks(chunks, index)) {
-        return;
-    }
-    if (!http_room_admit(request, NULL, chunks->body.size)) {
-        chunks_wait_for_room(chunks);
+    if (chunks_parks(chunks, index) || !chunks_take_room(chunks)) {
         return;
     }
     const struct http_read_result result = {
@@ -475,29 +462,23 @@ static void chunks_open(struct http_chunks *chunks, uint64_t index)
     }
 }
 
-/* Discards what was collected for equal queries and cannot be shared after all. A slow client would
- * otherwise hold that memory outside of any limit. */
-static void chunks_restart(struct http_chunks *chunks)
-{
-    http_chunk_deinit(&chunks->chunk);
-    buffer_deinit(&chunks->body);
-    chunks->chunk.out = &chunks->body;
-}
-
 static void chunks_collect(struct http_chunks *chunks)
 {
     struct http_request *request = chunks->request;
     const size_t whole_max = request->pretty ? HTTP_PRETTY_BYTES_MAX : HTTP_WHOLE_BYTES_MAX;
-    const bool was_long = chunks->body.size > whole_max;
 
     if (!chunks_read(chunks, &chunks->chunk)) {
         return;
     }
     const bool fits = chunks->body.size <= whole_max || http_shared_grow(request, &chunks->body);
+    const bool large = request->private->shared == NULL && chunks->body.size > HTTP_WHOLE_BYTES_MAX;
 
-    if (!fits && was_long) {
-        chunks_restart(chunks);
-    } else if (chunks->chunk.done) {
+    /* Only a listing with ?pretty goes on growing, so only that can have to wait here. */
+    if (large && request->pretty && !chunks_take_room(chunks)) {
+        return;
+    }
+    budget_force(&chunks->charge, large ? chunks->body.size : 0);
+    if (chunks->chunk.done) {
         chunks_respond_whole(chunks);
     } else if (!fits && chunks->chunk.indexed) {
         chunks_open(chunks, chunks->chunk.index);
@@ -517,33 +498,10 @@ static void chunks_index(struct http_chunks *chunks)
     }
 }
 
-static void chunks_give_up(struct http_chunks *chunks)
+static bool chunks_are_wanted(const struct http_server *http)
 {
-    log_write(
-        LOG_WARN, "agent.http",
-        "closed an HTTP connection because the client reads a large list response too slowly");
-    http_conn_close(chunks->request->conn);
-}
-
-/* Finds the client address that has the most buffered bytes, and returns that client's stream with
- * the largest buffer. */
-static struct http_chunks *chunks_hoarder(struct http_server *http)
-{
-    struct http_chunks *chunks;
-    struct http_chunks *most = NULL;
-
-    TAILQ_FOREACH(chunks, &http->streams, entry)
-    {
-        const uint64_t bytes = chunks_client(chunks)->stream_copied_bytes;
-        const uint64_t most_bytes = most == NULL ? 0 : chunks_client(most)->stream_copied_bytes;
-
-        if (bytes > most_bytes ||
-            (most != NULL && bytes == most_bytes && chunks->copied_bytes > most->copied_bytes)) {
-            most = chunks;
-        }
-    }
-    assert(most != NULL && most->copied_bytes > 0);
-    return most;
+    return http->stream_snapshots >= HTTP_CHUNKS_SNAPSHOTS_MAX &&
+           !TAILQ_EMPTY(&http->streams_queued);
 }
 
 /* While the client reads too slowly, encodes the next chunk of the listing into memory instead of
@@ -551,23 +509,23 @@ static struct http_chunks *chunks_hoarder(struct http_server *http)
 static void chunks_copy(struct http_chunks *chunks)
 {
     struct http_server *http = chunks_server(chunks);
-    const size_t before = chunks->body.size;
 
-    if (!chunks_read(chunks, &chunks->chunk)) {
-        return;
-    }
-    const size_t grown = chunks->body.size - before;
-
-    chunks->copied_bytes += grown;
-    http->stream_copied_bytes += grown;
-    chunks_client(chunks)->stream_copied_bytes += grown;
-    if (chunks->chunk.done) {
-        chunks_close_snapshot(chunks);
-    }
-    if (chunks->body.size > HTTP_CHUNKS_COPY_BYTES_MAX) {
-        chunks_give_up(chunks);
-    } else if (http->stream_copied_bytes > HTTP_CHUNKS_COPIES_BYTES_MAX) {
-        chunks_give_up(chunks_hoarder(http));
+    if (budget_fits(&chunks->charge, HTTP_CHUNKS_SPARE_BYTES)) {
+        if (chunks_read(chunks, &chunks->chunk)) {
+            budget_force(&chunks->charge, chunks->body.size);
+            if (chunks->chunk.done) {
+                chunks_close_snapshot(chunks);
+            }
+        }
+    } else if (chunks->starved_ms <
+               (chunks_are_wanted(http) ? HTTP_CHUNKS_STALL_MS : HTTP_CHUNKS_STARVED_MS)) {
+        chunks->starves = true;
+        http_room_evict(http);
+    } else {
+        log_write(
+            LOG_WARN, "agent.http",
+            "closed an HTTP connection because the client reads a large list response too slowly");
+        http_conn_close(chunks->request->conn);
     }
 }
 
@@ -633,7 +591,7 @@ struct http_chunks *http_chunks_next(struct http_server *http)
 
     if (http->stream_snapshots >= HTTP_CHUNKS_SNAPSHOTS_MAX) {
         chunks = TAILQ_FIRST(&http->streams_queued);
-        return chunks != NULL && chunks->first &&
+        return chunks != NULL && http_limits_of(chunks->request->conn)->lists_first &&
                        http->stream_snapshots <
                            HTTP_CHUNKS_SNAPSHOTS_MAX + HTTP_CHUNKS_SNAPSHOTS_EXTRA
                    ? chunks
@@ -659,58 +617,96 @@ struct http_chunks *http_chunks_next(struct http_server *http)
     return next;
 }
 
-bool http_chunks_can_step(const struct http_chunks *chunks)
+static void chunks_step(struct http_conn *conn);
+
+/* Queues the next step, unless the listing waits for its client or for memory. */
+static void chunks_schedule(struct http_chunks *chunks)
 {
-    return !chunks->waits || (chunks->copies && !chunks->chunk.done);
+    struct http_conn *conn = chunks->request->conn;
+
+    if (conn->resume == NULL && chunks->state != HTTP_CHUNKS_QUEUED &&
+        (!chunks->waits || (chunks->copies && !chunks->starves && !chunks->chunk.done))) {
+        http_enqueue_as(conn,
+                        http_limits_of(conn)->lists_first ? HTTP_WORK_FIRST_CHUNK : HTTP_WORK_CHUNK,
+                        chunks_step);
+    }
 }
 
-void http_chunks_step(struct http_chunks *chunks)
+static void chunks_step(struct http_conn *conn)
 {
-    switch (chunks->state) {
-    case HTTP_CHUNKS_QUEUED:
-        chunks_begin(chunks);
-        break;
-    case HTTP_CHUNKS_COLLECT:
+    struct http_chunks *chunks = conn->private.chunks;
+
+    http_conn_enter(conn);
+    if (chunks->state == HTTP_CHUNKS_COLLECT) {
         chunks_collect(chunks);
-        break;
-    case HTTP_CHUNKS_INDEX:
+    } else if (chunks->state == HTTP_CHUNKS_INDEX) {
         chunks_index(chunks);
-        break;
-    case HTTP_CHUNKS_SEND:
-        if (chunks->waits) {
-            chunks_copy(chunks);
-        } else {
-            chunks_go_on(chunks);
-        }
-        break;
+    } else if (chunks->waits) {
+        chunks_copy(chunks);
+    } else {
+        chunks_go_on(chunks);
+    }
+    if (conn->private.chunks != NULL) {
+        chunks_schedule(conn->private.chunks);
+    }
+    http_conn_leave(conn);
+}
+
+void http_chunks_admit(struct http_server *http)
+{
+    struct http_chunks *chunks;
+
+    while ((chunks = http_chunks_next(http)) != NULL) {
+        chunks_begin(chunks);
+        chunks_schedule(chunks);
     }
 }
 
 void http_chunks_sent(struct http_conn *conn)
 {
-    struct http_chunks *chunks = conn->private.chunks;
-
     http_conn_set_state(conn, HTTP_CONN_BUSY);
     conn->deadline_ms = UINT64_MAX;
-    chunks->waits = false;
-    http_scheduler_start(conn->http);
+    conn->private.chunks->waits = false;
+    chunks_schedule(conn->private.chunks);
+}
+
+void http_chunks_tick_all(struct http_server *http)
+{
+    struct http_chunks *chunks;
+
+    TAILQ_FOREACH(chunks, &http->streams, entry)
+    {
+        http_chunks_tick(chunks);
+    }
+    for (chunks = TAILQ_FIRST(&http->streams_queued); chunks != NULL;) {
+        struct http_request *request = chunks->request;
+
+        if (http_room_is_overdue(request)) {
+            chunks_free(chunks);
+            http_room_fail(request);
+            chunks =
+                TAILQ_FIRST(&http->streams_queued); /* A response can close other connections. */
+        } else {
+            chunks = TAILQ_NEXT(chunks, entry);
+        }
+    }
 }
 
 void http_chunks_tick(struct http_chunks *chunks)
 {
-    const struct http_server *http = chunks_server(chunks);
+    struct http_server *http = chunks_server(chunks);
     const bool slow = chunks->waits && chunks->sent_bytes < HTTP_CHUNKS_RATE_BYTES;
-    const bool wanted =
-        http->stream_snapshots >= HTTP_CHUNKS_SNAPSHOTS_MAX && !TAILQ_EMPTY(&http->streams_queued);
 
     chunks->sent_bytes = 0;
     if (!slow || !chunks->txn_open) {
         return;
     }
     chunks->stalled_ms += HTTP_CHUNKS_TICK_MS;
-    if (chunks->stalled_ms >= (wanted ? HTTP_CHUNKS_WANTED_MS : HTTP_CHUNKS_STALL_MS) &&
-        !chunks->copies) {
+    chunks->starved_ms += chunks->starves ? HTTP_CHUNKS_TICK_MS : 0;
+    chunks->starves = false;
+    if (chunks->stalled_ms >=
+        (chunks_are_wanted(http) ? HTTP_CHUNKS_WANTED_MS : HTTP_CHUNKS_STALL_MS)) {
         chunks->copies = true;
-        http_scheduler_start(chunks_server(chunks));
+        chunks_schedule(chunks);
     }
 }

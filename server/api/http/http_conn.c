@@ -136,10 +136,7 @@ void http_conn_close(struct http_conn *conn)
     http_defer_cancel(conn);
     conn_cancel_request(conn);
     http_quota_leave(conn);
-    if (!conn->is_h2) {
-        http_anonymous_free(conn->http, conn->anonymous);
-    }
-    conn->anonymous = NULL;
+    http_anonymous_leave(conn->http, &conn->anonymous);
     http_client_put(conn->http, conn->client);
     conn->client = NULL;
     http_archive_release(conn);
@@ -470,6 +467,9 @@ static int pending_write_next(struct pending_write *pending, struct slice head)
 
     if (rc == 0) {
         conn->write_queued = stream_queue_bytes(&conn->stream);
+        conn->unread = (struct http_unread){
+            .bytes =
+                pending->charge.bytes + (pending->body != NULL ? pending->body->charge.bytes : 0)};
         http_conn_set_deadline(conn, http_write_ms(conn));
     }
     return rc;
@@ -687,7 +687,9 @@ static void conn_account_buffers(struct http_conn *conn)
     }
     /* The request may have taken effect by now, so it can no longer be refused. */
     budget_force(&conn->charge, http_conn_cost(conn));
-    http_anonymous_update(conn);
+    if (conn->anonymous.bytes > 0) {
+        http_anonymous_count(conn);
+    }
 }
 
 static void conn_take_deferred_input(struct http_conn *conn)

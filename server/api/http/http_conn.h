@@ -120,10 +120,4 @@ void http_spool_end(struct http_conn *conn);
 /* Returns true while a worker thread is writing to the file. */
 bool http_spool_busy(const struct http_spool *spool);
 
-/* --- http_slot.c --- */
-/* Makes room for a new snapshot transfer by closing a connection whose transfer is too slow.
- * Considers uploads (http->archives) if `archives` is true, and otherwise downloads (http->saves).
- * Returns true if it closed a connection. */
-bool http_slot_reclaim(struct http_server *http, bool archives);
-
 #endif

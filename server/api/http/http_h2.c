@@ -25,16 +25,6 @@
 /* Maximum number of concurrent requests on one HTTP/2 connection to the HTTPS port. */
 enum { HTTP_H2_STREAMS_MAX = 1000 };
 
-/* An HTTP/2 connection. It holds one place in its client's general quota. */
-struct http_h2 {
-    LIST_ENTRY(http_h2) entry;
-    struct http_server *http;
-    struct http_client *client;
-    struct h2_session *session;
-    struct http_anonymous *anonymous; /* Owned, and may be NULL. */
-    bool verifies;                    /* The TLS handshake required a client certificate. */
-};
-
 struct exchange {
     struct stream *stream; /* The stream of the http_conn. */
     struct h2_stream *h2;  /* NULL once it has closed or has been released. */
@@ -69,7 +59,7 @@ static void exchange_release(struct exchange *exchange)
     struct http_conn *conn = exchange->stream->context;
 
     /* The HTTP/2 connection may be freed before the http_conn has seen that. */
-    conn->anonymous = NULL;
+    conn->h2 = NULL;
     if (exchange->h2 != NULL) {
         h2_release(exchange->h2);
         exchange->h2 = NULL;
@@ -410,7 +400,7 @@ static void exchange_on_headers(struct h2_stream *h2, struct strings headers, bo
     if (h2_stream_context(h2) != NULL) {
         return; /* No endpoint uses trailers. */
     }
-    const struct http_h2 *owner = h2_context(h2_stream_session(h2));
+    struct http_h2 *owner = h2_context(h2_stream_session(h2));
     struct exchange *exchange = calloc(1, sizeof(*exchange));
     struct http_conn *conn = exchange == NULL ? NULL : http_conn_new_channel(owner->http);
 
@@ -420,7 +410,7 @@ static void exchange_on_headers(struct h2_stream *h2, struct strings headers, bo
         return;
     }
     conn->is_h2 = true;
-    conn->anonymous = owner->anonymous;
+    conn->h2 = owner;
     exchange->h2 = h2;
     exchange->stream = &conn->stream;
     (void)uv_idle_init(owner->http->loop, &exchange->idle); /* Cannot fail. */
@@ -489,7 +479,7 @@ static void connection_on_down(struct h2_session *session, const char *reason)
     struct http_server *http = owner->http;
 
     log_write(LOG_DEBUG, "agent.http", "an HTTP/2 connection has ended: reason=\"%s\"", reason);
-    http_anonymous_free(http, owner->anonymous);
+    http_anonymous_leave(http, &owner->anonymous);
     http_quota_give_back(http, owner->client);
     http_client_put(http, owner->client);
     LIST_REMOVE(owner, entry);
@@ -527,7 +517,7 @@ void http_h2_take(struct http_conn *conn)
         conn->quota = HTTP_QUOTA_NONE;
         LIST_INSERT_HEAD(&http->h2s, owner, entry);
         http->handles++;
-        owner->anonymous = http_anonymous_pass_on(conn, owner->session);
+        http_anonymous_pass_on(conn, owner);
     } else {
         free(owner);
     }

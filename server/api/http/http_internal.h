@@ -11,6 +11,7 @@
 
 #include "server/api/http/http.h"
 #include "server/api/http/http_bounds.h"
+#include "server/api/http/http_class.h"
 #include "server/api/http/http_gzip.h"
 #include "server/api/http/http_queue.h"
 #include "server/api/http/http_sequence.h"
@@ -73,7 +74,7 @@ struct http_request_private {
     /* The path belongs to a known endpoint. As in Consul, only responses to such paths get the Vary
      * header. */
     bool known : 1;
-    bool counted : 1;           /* The request was charged to the rate limits (http_limit.c). */
+    bool counted : 1;           /* The request was charged to the rate limits (http_quota.c). */
     bool has_tenant_header : 1; /* As in struct http_head. */
     bool gzip : 1;              /* The client accepts gzip. */
     bool translates : 1;        /* The result of http_translates. */
@@ -122,7 +123,6 @@ struct http_request_private {
     bool timed_out; /* The wait time has expired, so the current result must be sent. */
     bool changed;   /* A watched key has changed since the query was ready, or its stream began. */
     bool woken : 1; /* A change has woken this blocking query at least once. */
-    bool claims_priority : 1;  /* The request reads keys and has Patroni's User-Agent. */
     unsigned shared_waits : 2; /* How often the query has waited for an equal one's read. */
     bool is_local_listing : 1; /* The request was passed to http_list_local. */
     bool waits_for_room : 1;   /* The connection is in http_server.room_waiters. */
@@ -138,6 +138,7 @@ struct http_request_private {
      * Owned by the request. */
     struct http_relay *relay;
     uint64_t min_index;
+    uint64_t starved_ms; /* When it began to wait for memory or a store snapshot (uv_now), or 0. */
 };
 
 enum http_conn_state {
@@ -164,15 +165,14 @@ enum http_quota {
 
 /* The resources that all connections from one client address use together. */
 struct http_client {
-    struct http_client *next;
+    struct hash_link link;
     unsigned count;                /* Number of connections. */
     unsigned quotas[HTTP_QUOTAS];  /* Number of connections in each quota except HTTP_QUOTA_NONE. */
     struct http_conn_list waiting; /* The connections in HTTP_QUOTA_QUEUED, oldest first. */
     /* Number of store snapshots (read transactions) that this client's listings hold open. */
     unsigned stream_snapshots;
+    unsigned relays;       /* Number of relayed responses for which memory is reserved. */
     unsigned room_waiters; /* Number of requests that wait for memory. */
-    uint64_t stream_copied_bytes;
-    void *queue;           /* The client's deferred work (http_queue.c), or NULL. */
     struct budget *budget; /* A reference, or NULL for an agent on the server port. */
     /* The client's IP address. An IPv4 address occupies the first four bytes. */
     unsigned char address[16];
@@ -182,6 +182,31 @@ struct http_client {
 /* Token buckets that enforce the request rates in struct http_limits. */
 struct http_buckets {
     struct rate_bucket requests, reads, writes;
+};
+
+/* A connection's part of the pool BUDGET_CONNS. */
+struct http_anonymous {
+    TAILQ_ENTRY(http_anonymous) entry;
+    size_t bytes; /* 0 if the connection does not count. */
+    bool is_h2;   /* It is part of a struct http_h2, and not of a struct http_conn. */
+};
+
+/* What http_room.c knows about a client's unread responses. */
+struct http_unread {
+    size_t bytes;      /* Their memory. */
+    uint64_t mark;     /* A number that changes when the client reads. */
+    uint64_t since_ms; /* When `mark` was first seen (uv_now), or 0. */
+};
+
+/* An HTTP/2 connection. It has one place in its client's general quota. */
+struct http_h2 {
+    LIST_ENTRY(http_h2) entry;
+    struct http_server *http;
+    struct http_client *client;
+    struct h2_session *session;
+    struct http_anonymous anonymous;
+    struct http_unread unread;
+    bool verifies; /* The TLS handshake required a client certificate. */
 };
 
 #define HTTP_CONN_MAGIC 0x48434f4eU
@@ -202,17 +227,15 @@ struct http_conn {
     struct http_translation *translation; /* A response that is being translated, or NULL. */
     /* The memory of the current request (http_budget.c). */
     struct budget_charge charge;
-    /* The connection's part in the total for clients without a credential, or NULL. An HTTP/2
-     * stream borrows that of its connection. */
-    struct http_anonymous *anonymous;
+    struct http_anonymous anonymous;
+    struct http_h2 *h2; /* The connection that carries this stream, while it does, or NULL. */
     /* The work that http_defer has put into the peer's queue, or NULL. */
     void (*resume)(struct http_conn *conn);
     /* In that queue, in http_shared_response.waiting or in http_server.room_waiters. */
     TAILQ_ENTRY(http_conn) deferred;
-    size_t unread_bytes;  /* Bytes at the end of `in` whose processing has been deferred. */
-    bool unread_eof;      /* The end of the input follows those bytes. */
-    uint8_t work;         /* The enum http_work of `resume`. */
-    bool in_common_queue; /* `resume` is in http_server.common_queues instead of the peer's. */
+    size_t unread_bytes; /* Bytes at the end of `in` whose processing has been deferred. */
+    bool unread_eof;     /* The end of the input follows those bytes. */
+    uint8_t work;        /* The enum http_work of `resume`. */
     unsigned entered; /* Nesting depth of http_conn_enter. The next request waits until it is 0. */
 
     /* Input buffers. `in` starts at the first byte of the current request. Bytes that arrive while
@@ -247,6 +270,7 @@ struct http_conn {
     bool stream_closed : 1; /* The stream's on_close has been called. */
 
     /* The following fields describe the current request. */
+    struct request_facts facts;
     char method[HTTP_METHOD_BYTES_MAX + 1];
     bool http_1_0;
     bool is_h2;    /* This is a stream of an HTTP/2 connection, which uses TLS. */
@@ -266,6 +290,7 @@ struct http_conn {
     uint64_t heap_key_ms;
     size_t heap_at;             /* Index in the heap, or SIZE_MAX if the connection is not in it. */
     size_t write_queued;        /* Unsent bytes at the time when the write deadline was set. */
+    struct http_unread unread;  /* Valid in HTTP_CONN_WRITE. */
     struct handshake handshake; /* Used only for HTTPS. */
 
     /* Must be the last field. For a yamux channel, only its first STREAM_CHANNEL_BYTES are
@@ -289,14 +314,12 @@ struct http_server {
     size_t plain_count; /* Number of plain HTTP listeners. The HTTPS listeners follow them. */
     struct http_conn *conns;
     size_t conn_count;
-    struct http_client *clients[256];
+    struct hash_table clients;
     struct http_client nobody; /* Stands for all clients whose address is unknown. */
     size_t watch_count;        /* Number of connections in HTTP_QUOTA_WATCH, from all clients. */
     LIST_HEAD(, http_h2) h2s;  /* The HTTP/2 connections. */
     struct h2_scheduler h2_scheduler;
     TAILQ_HEAD(, http_anonymous) anonymous; /* The oldest connection comes first. */
-    size_t anonymous_bytes;
-    struct rate_bucket anonymous_warnings;
     struct buffer spares[HTTP_SPARE_BUFFERS_MAX];
     size_t spare_count;
     struct buffer out;     /* Scratch buffer for a response head and a short body. */
@@ -323,8 +346,7 @@ struct http_server {
     /* Hashes of recent ?cached requests, which decide between HIT and MISS in the X-Cache
      * header. */
     uint64_t cached[HTTP_CACHED_MAX];
-    /* Patroni's requests count separately, so that other clients cannot use up its rate. */
-    struct http_buckets buckets, patroni_buckets;
+    struct http_buckets buckets[2]; /* By class_limits.own_quotas. */
     /* Hash table of the latency metrics, one per endpoint and method (http_timing.c). Owned, and
      * NULL until first used. */
     struct http_timing *timings;
@@ -341,11 +363,11 @@ struct http_server {
     uint64_t timer_due_ms;
 
     /* A libuv idle handle, which runs once per event loop iteration while woken blocking queries or
-     * long listings have work to do (http_scheduler.c). */
+     * long listings have work to do (http_queue.c). */
     uv_idle_t idle;
     /* For each class of work, the peers that have deferred some, in order of service. */
     TAILQ_HEAD(, http_queues) queues[HTTP_WORK_CLASSES];
-    struct http_queues common_queues; /* Used if the peer is unknown, or if memory has run out. */
+    struct http_queues common_queues; /* Used if the peer is unknown. */
     size_t queued_count;              /* Number of connections in all queues. */
     struct http_conn *resuming;       /* The connection whose deferred work is running, or NULL. */
     struct http_sharing sharing;
@@ -353,13 +375,13 @@ struct http_server {
     struct http_chunks_list streams;        /* Listings that are being read or sent. */
     struct http_chunks_list streams_queued; /* Listings that wait for a store snapshot. */
     size_t stream_snapshots, call_snapshots;
-    uint64_t stream_copied_bytes;
     uv_timer_t stream_timer; /* Checks for stalled clients, and frees unused shared responses. */
     struct http_follow_list follows;
     struct http_conn_list room_waiters; /* The requests that wait for memory, oldest first. */
     uv_timer_t room_timer;
+    uint64_t evict_due_ms;       /* When http_room_evict next looks at the connections. */
     uv_timer_t rest_timer;       /* Active while listings rest; see http_rest_after. */
-    size_t relay_reserved_bytes; /* See relay_reserve. */
+    size_t relay_reserved_bytes; /* See http_relay_reserve. */
 
     /* The cache of ACL tokens and their permissions, which http_token.c manages. */
     struct http_token *tokens[HTTP_TOKENS_MAX]; /* Token cache. Each entry holds a reference. */
@@ -396,7 +418,6 @@ struct http_server {
     uint64_t key_removals;
     struct upstream *peers; /* The other servers, once http_server_delegate has been called. */
     bool delegates;         /* This server relays the requests of its own clients to `peers`. */
-    size_t remote_bytes; /* Total size of the request bodies that are held for other datacenters. */
 
     bool draining;
     uint64_t drain_deadline_ms;

@@ -17,6 +17,7 @@ void http_kept_drop(struct http_server *http, struct http_kept *kept)
     hash_table_remove(&table->by_hash, &kept->link);
     TAILQ_REMOVE(&table->by_use, kept, entry);
     table->bytes -= kept->bytes;
+    budget_pool_set(BUDGET_SHARED, &kept->bytes, 0);
     if (kept->body != NULL) {
         kept->body->is_kept = false;
     }
@@ -40,7 +41,7 @@ static bool kept_make_space(struct http_server *http, size_t bytes)
         }
     }
     return table->bytes + bytes <= HTTP_KEPT_BYTES_MAX &&
-           table->bytes + bytes + http->sharing.bytes <= HTTP_SHARED_TOTAL_BYTES_MAX;
+           !budget_pool_is_full(BUDGET_SHARED, bytes);
 }
 
 struct http_kept *http_kept_add(struct http_server *http, uint32_t hash, struct slice key,
@@ -58,7 +59,7 @@ struct http_kept *http_kept_add(struct http_server *http, uint32_t hash, struct 
         return NULL;
     }
     kept->id = id;
-    kept->bytes = bytes;
+    budget_pool_set(BUDGET_SHARED, &kept->bytes, bytes);
     table->bytes += bytes;
     hash_table_insert(&table->by_hash, &kept->link, hash);
     TAILQ_INSERT_TAIL(&table->by_use, kept, entry);

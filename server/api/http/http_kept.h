@@ -19,7 +19,7 @@
 #include "server/api/http/http.h"
 #include "server/net/http/http_delta.h"
 
-/* Maximum memory of the kept bodies. It is a part of HTTP_SHARED_TOTAL_BYTES_MAX. */
+/* Maximum memory of the kept bodies. It is a part of the pool BUDGET_SHARED. */
 enum { HTTP_KEPT_BYTES_MAX = 16 * 1024 * 1024 };
 
 struct http_server;

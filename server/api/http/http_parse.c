@@ -178,7 +178,7 @@ static void conn_begin_body(struct http_conn *conn)
 {
     struct http_request *request = &conn->request;
 
-    http_conn_classify(conn);
+    http_classify_caller(conn, false);
     /* Handlers use the body only for PUT, POST and some DELETE requests. For any other request, the
      * handler is called without waiting for a body. */
     const struct http_route *route = conn->private.route;
@@ -237,6 +237,7 @@ static void conn_take_request(struct http_conn *conn)
         http_conn_refuse(conn, status, text);
         return;
     }
+    http_classify_head(conn);
     if (!http_quota_check(conn)) {
         return;
     }

@@ -3,7 +3,7 @@
  * Apart from commands (command_cost.c), the steps of the event loop have this work at worst. S
  * and C are an agent's own services and checks.
  * - A chunk of a listing or a prepared query: 1 ms, plus one record. An iteration runs at most
- *   three such steps. An instance costs its own and the node-level checks, and its tags times 64
+ *   four such steps. An instance costs its own and the node-level checks, and its tags times 64
  *   `tag` parameters, or 256 of a query. A filter adds FILTER_RECORD_WORK_MAX.
  * - A poll of the change feed: twice 24 MiB of records, plus a scan of the service.
  * - An agent's sync, removal of critical services, or update of ties: (S + C) * log C.
@@ -27,7 +27,6 @@
 #include "server/api/http/http_queue.h"
 
 #include <assert.h>
-#include <stdlib.h>
 
 #include "kv/util/macros.h"
 #include "kv/util/units.h"
@@ -36,13 +35,37 @@
 #include "server/api/http/http_internal.h"
 #include "server/api/http/http_read.h"
 
-static void **queue_home(struct http_conn *conn)
+static void rest_on_timer(uv_timer_t *timer)
 {
-    /* HTTP/1.1, which Patroni uses, does not wait behind the HTTP/2 streams of its address. */
-    if (conn->charge.budget != NULL && !http_conn_is_direct(conn)) {
-        return budget_queue(conn->charge.budget);
+    http_scheduler_start(timer->data);
+}
+
+void http_rest_after(struct http_server *http, uint64_t began_ns)
+{
+    const uint64_t step_ms = (uv_hrtime() - began_ns) / NS_PER_MS;
+
+    if (step_ms >= HTTP_LONG_STEP_MS) {
+        uv_update_time(http->loop);
+        /* This fails only while the server closes. */
+        (void)uv_timer_start(&http->rest_timer, rest_on_timer, min_u64(step_ms, HTTP_REST_MS_MAX),
+                             0);
     }
-    return conn->client != NULL ? &conn->client->queue : NULL;
+}
+
+static bool work_rests(const struct http_server *http, enum http_work work)
+{
+    return work >= HTTP_WORK_CHUNK && uv_is_active((const uv_handle_t *)&http->rest_timer);
+}
+
+static_assert(2 * sizeof(struct http_queues) <= BUDGET_QUEUES_BYTES, "a budget has space for two");
+
+static struct http_queues *queues_of(struct http_conn *conn)
+{
+    if (conn->charge.budget == NULL) {
+        return &conn->http->common_queues;
+    }
+    /* HTTP/1.1, which Patroni uses, does not wait behind the HTTP/2 streams of its address. */
+    return (struct http_queues *)budget_queues(conn->charge.budget) + http_conn_is_direct(conn);
 }
 
 static void work_on_prepare(uv_prepare_t *prepare)
@@ -72,15 +95,12 @@ static bool work_has_time(struct http_server *http)
 
 bool http_has_backlog(struct http_conn *conn, enum http_work work)
 {
-    void **home = queue_home(conn);
-    const struct http_queues *queues = home == NULL ? NULL : *home;
-
-    return queues != NULL && !TAILQ_EMPTY(&queues->of[work].conns);
+    return !TAILQ_EMPTY(&queues_of(conn)->of[work].conns);
 }
 
 bool http_may_work(struct http_conn *conn, enum http_work work)
 {
-    if (queue_home(conn) == NULL) {
+    if (conn->client == NULL) {
         return true;
     }
     const struct http_server *http = conn->http;
@@ -94,24 +114,11 @@ bool http_may_work(struct http_conn *conn, enum http_work work)
     if (work != HTTP_WORK_REQUEST && work != HTTP_WORK_WATCH) {
         /* Work that can be a listing must not use the time for requests while other work waits. A
          * request that has not been parsed yet may be Patroni's renewal. */
-        return http->queued_count == 0 && !http_rests(http, work) && work_has_time(conn->http);
+        return http->queued_count == 0 && !work_rests(http, work) && work_has_time(conn->http);
     }
     /* New work must not overtake the peer's queue. */
     return (!http_has_backlog(conn, work) || conn->http->resuming == conn) &&
            work_has_time(conn->http);
-}
-
-static struct http_queues *queues_of(struct http_conn *conn)
-{
-    void **home = queue_home(conn);
-
-    if (home != NULL && *home == NULL) {
-        *home = calloc(1, sizeof(struct http_queues));
-    }
-    if (home == NULL || *home == NULL) {
-        return &conn->http->common_queues;
-    }
-    return *home;
 }
 
 /* Returns true if the connection's token is known, and has no request in `queue`. Patroni sends one
@@ -153,17 +160,15 @@ void http_enqueue_as(struct http_conn *conn, enum http_work work,
     } else {
         TAILQ_INSERT_TAIL(&queues->of[work].conns, conn, deferred);
     }
-    queues->count++;
     http->queued_count++;
     conn->resume = resume;
-    conn->in_common_queue = queues == &http->common_queues;
     conn->work = (uint8_t)work;
     http_scheduler_start(http);
 }
 
 bool http_enqueue(struct http_conn *conn, void (*resume)(struct http_conn *conn))
 {
-    if (queue_home(conn) == NULL) {
+    if (conn->client == NULL) {
         return false;
     }
     http_enqueue_as(conn, HTTP_WORK_REQUEST, resume);
@@ -182,8 +187,7 @@ void http_defer_cancel(struct http_conn *conn)
     if (conn->resume == NULL) {
         return;
     }
-    struct http_queues *queues =
-        conn->in_common_queue ? &conn->http->common_queues : *queue_home(conn);
+    struct http_queues *queues = queues_of(conn);
     const enum http_work work = conn->work;
 
     conn->resume = NULL;
@@ -192,11 +196,6 @@ void http_defer_cancel(struct http_conn *conn)
         TAILQ_REMOVE(&conn->http->queues[work], queues, of[work].entry);
     }
     conn->http->queued_count--;
-    queues->count--;
-    if (queues->count == 0 && !conn->in_common_queue) {
-        *queue_home(conn) = NULL;
-        free(queues);
-    }
 }
 
 /* Resumes the first connection of the peer whose turn it is. */
@@ -215,33 +214,6 @@ static void defer_run_next(struct http_server *http, enum http_work work)
     http->resuming = conn;
     resume(conn);
     http->resuming = NULL;
-}
-
-bool http_defer_can_run(const struct http_server *http)
-{
-    for (enum http_work work = 0; work < HTTP_WORK_CLASSES; work++) {
-        if (!TAILQ_EMPTY(&http->queues[work]) && !http_rests(http, work)) {
-            return true;
-        }
-    }
-    return false;
-}
-
-void http_defer_run(struct http_server *http, enum http_work first, enum http_work end)
-{
-    for (enum http_work work = first; work < end; work++) {
-        if (TAILQ_EMPTY(&http->queues[work])) {
-            continue;
-        }
-        if (work <= HTTP_WORK_HANDLER) {
-            work_begin(http, HTTP_WORK_US_MAX);
-        } else {
-            work_begin(http, HTTP_ITERATION_US_MAX);
-        }
-        do {
-            defer_run_next(http, work);
-        } while (!TAILQ_EMPTY(&http->queues[work]) && work_has_time(http));
-    }
 }
 
 void http_request_run(struct http_request *request, void (*run)(struct http_conn *conn))
@@ -290,4 +262,95 @@ void http_request_continue(struct http_request *request, size_t bytes,
     if (!http_conn_fits(request->conn)) {
         http_conn_close(request->conn);
     }
+}
+
+/* --- scheduling --- */
+
+/* Runs each class of work that does not rest, for the time that it has in one iteration. */
+static void scheduler_on_idle(uv_idle_t *idle)
+{
+    struct http_server *http = idle->data;
+    uint64_t began_ns = 0;
+
+    (void)uv_idle_stop(idle);
+    http_chunks_admit(http);
+    for (enum http_work work = 0; work < HTTP_WORK_CLASSES; work++) {
+        if (work == HTTP_WORK_CHUNK) {
+            began_ns = uv_hrtime();
+        }
+        if (TAILQ_EMPTY(&http->queues[work]) || work_rests(http, work)) {
+            continue;
+        }
+        work_begin(http, work <= HTTP_WORK_HANDLER ? HTTP_WORK_US_MAX : HTTP_ITERATION_US_MAX);
+        do {
+            defer_run_next(http, work);
+        } while (!TAILQ_EMPTY(&http->queues[work]) && work_has_time(http));
+        http_scheduler_start(http);
+    }
+    http_rest_after(http, began_ns);
+}
+
+static void scheduler_on_timer(uv_timer_t *timer)
+{
+    struct http_server *http = timer->data;
+
+    http_chunks_tick_all(http);
+    http_sharing_tick(http);
+    if (TAILQ_EMPTY(&http->streams) && TAILQ_EMPTY(&http->streams_queued) &&
+        TAILQ_EMPTY(&http->sharing.complete)) {
+        (void)uv_timer_stop(timer);
+    }
+}
+
+void http_scheduler_start(struct http_server *http)
+{
+    if (!uv_is_closing((uv_handle_t *)&http->idle)) {
+        (void)uv_idle_start(&http->idle, scheduler_on_idle);
+    }
+}
+
+void http_scheduler_start_timer(struct http_server *http)
+{
+    if (!uv_is_active((uv_handle_t *)&http->stream_timer)) {
+        (void)uv_timer_start(&http->stream_timer, scheduler_on_timer, HTTP_CHUNKS_TICK_MS,
+                             HTTP_CHUNKS_TICK_MS);
+    }
+}
+
+void http_scheduler_init(struct http_server *http)
+{
+    for (size_t i = 0; i < HTTP_WORK_CLASSES; i++) {
+        TAILQ_INIT(&http->queues[i]);
+    }
+    TAILQ_INIT(&http->anonymous);
+    TAILQ_INIT(&http->sharing.complete);
+    TAILQ_INIT(&http->sharing.kept.by_use);
+    TAILQ_INIT(&http->streams);
+    TAILQ_INIT(&http->streams_queued);
+    TAILQ_INIT(&http->follows);
+    TAILQ_INIT(&http->room_waiters);
+    (void)uv_idle_init(http->loop, &http->idle); /* None of these calls can fail. */
+    (void)uv_prepare_init(http->loop, &http->work_prepare);
+    (void)uv_timer_init(http->loop, &http->stream_timer);
+    (void)uv_timer_init(http->loop, &http->room_timer);
+    (void)uv_timer_init(http->loop, &http->rest_timer);
+    http->idle.data = http->work_prepare.data = http;
+    http->stream_timer.data = http->room_timer.data = http->rest_timer.data = http;
+    h2_scheduler_init(&http->h2_scheduler, http->loop);
+    http->h2_scheduler.idle.data = http;
+    http->handles += 6;
+}
+
+void http_scheduler_close(struct http_server *http, uv_close_cb closed)
+{
+    assert(http->queued_count == 0);
+    http_sharing_close(http);
+    assert(TAILQ_EMPTY(&http->streams));
+    assert(TAILQ_EMPTY(&http->streams_queued));
+    uv_close((uv_handle_t *)&http->idle, closed);
+    uv_close((uv_handle_t *)&http->h2_scheduler.idle, closed);
+    uv_close((uv_handle_t *)&http->work_prepare, closed);
+    uv_close((uv_handle_t *)&http->stream_timer, closed);
+    uv_close((uv_handle_t *)&http->room_timer, closed);
+    uv_close((uv_handle_t *)&http->rest_timer, closed);
 }

@@ -1,5 +1,5 @@
-/* Limits the connections of each client address, so that one program's blocking queries cannot lock
- * out the other programs on its host, such as Patroni.
+/* Limits the request rates, and the connections of each client address. The latter is so that one
+ * program's blocking queries cannot lock out the other programs on its host, such as Patroni.
  *
  * A new connection counts in the general quota, whose size is limits.http_max_conns_per_client. Its
  * first blocking query moves it to the larger watch quota. It stays there, because such a client
@@ -46,8 +46,6 @@ enum {
     /* Maximum number of channels to the server that a client agent keeps free of blocking queries.
      */
     HTTP_CHANNELS_RESERVED = 1024,
-    /* Size of a client address's quota for Patroni. One member needs about three connections. */
-    HTTP_PATRONI_CONNS_MAX = 64,
     /* The search for a token or for Patroni's name covers this much of a queued connection's
        request. */
     HTTP_PEEK_BYTES = 2048,
@@ -89,7 +87,7 @@ static bool quota_has_capacity(const struct http_conn *conn, enum http_quota quo
         return used < quota_limit(http);
     }
     if (quota == HTTP_QUOTA_PATRONI) {
-        return used < HTTP_PATRONI_CONNS_MAX;
+        return used < http_limits_of(conn)->spare_conns;
     }
     return used < quota_limit(http) * HTTP_WATCH_QUOTA_FACTOR && !quota_takes_reserve(conn, 2) &&
            (http->options.upstream == NULL ||
@@ -174,10 +172,12 @@ double http_server_conns_used(const struct http_server *http)
     const double limit = (double)quota_limit(http);
     double used = 0;
 
-    for (size_t i = 0; i < ARRAY_COUNT(http->clients); i++) {
-        for (const struct http_client *it = http->clients[i]; it != NULL; it = it->next) {
-            used = fmax(used, it->quotas[HTTP_QUOTA_GENERAL] / limit);
-            used = fmax(used, it->quotas[HTTP_QUOTA_WATCH] / (limit * HTTP_WATCH_QUOTA_FACTOR));
+    for (size_t i = 0; i < http->clients.bucket_count; i++) {
+        for (struct hash_link *link = http->clients.buckets[i]; link != NULL; link = link->next) {
+            const unsigned *quotas = CONTAINER_OF(link, struct http_client, link)->quotas;
+
+            used = fmax(used, quotas[HTTP_QUOTA_GENERAL] / limit);
+            used = fmax(used, quotas[HTTP_QUOTA_WATCH] / (limit * HTTP_WATCH_QUOTA_FACTOR));
         }
     }
     return used;
@@ -228,10 +228,8 @@ void http_quota_end_wait(struct http_conn *conn)
         conn->has_token =
             conn->https || strcasestr(head, "token") != NULL || strcasestr(head, "bearer") != NULL;
     }
-    const bool is_patroni = !conn->https && http_head_is_from_patroni(head);
-
-    if ((is_patroni && quota_enter(conn, HTTP_QUOTA_PATRONI)) ||
-        quota_displace(conn, HTTP_QUOTA_GENERAL)) {
+    http_classify_unparsed(conn, conn->https ? "" : head);
+    if (quota_enter(conn, HTTP_QUOTA_PATRONI) || quota_displace(conn, HTTP_QUOTA_GENERAL)) {
         http_conn_start(conn);
         return;
     }
@@ -305,7 +303,7 @@ static bool quota_fits_request(struct http_conn *conn)
     return quota_enter(conn, HTTP_QUOTA_WATCH) ||
            (slice_starts_with(request->path, SLICE_LITERAL("/v1/kv/")) && half_free &&
             quota_enter(conn, HTTP_QUOTA_GENERAL)) ||
-           (http_is_from_patroni(request) && quota_enter(conn, HTTP_QUOTA_PATRONI)) ||
+           (http_limits_of(conn)->spare_conns > 0 && quota_enter(conn, HTTP_QUOTA_PATRONI)) ||
            quota_displace(conn, HTTP_QUOTA_WATCH);
 }
 
@@ -316,4 +314,143 @@ bool http_quota_check(struct http_conn *conn)
     }
     quota_reject(conn, http_overload_status(&conn->request, 429));
     return false;
+}
+
+/* --- request rates ---
+ *
+ * limits.rpc_rate applies to all requests together, and limits.request_limits
+ * applies to reads and writes separately.
+ *
+ * Consul limits the RPC calls that an agent makes to the servers, so agent-local requests are
+ * exempt. Requests under /v1/operator/ are exempt from request_limits, because an operator may need
+ * them to repair the cluster. */
+
+bool http_is_local(struct slice path)
+{
+    if (slice_equal(path, SLICE_LITERAL("/v1/agent/connect/ca/roots"))) {
+        return false; /* The CAs are part of the replicated state. */
+    }
+    return slice_starts_with(path, SLICE_LITERAL("/v1/agent/")) ||
+           slice_equal(path, SLICE_LITERAL("/v1/event/list"));
+}
+
+static bool limit_may_serve_locks(struct slice path)
+{
+    return slice_starts_with(path, SLICE_LITERAL("/v1/kv/")) ||
+           slice_starts_with(path, SLICE_LITERAL("/v1/session/")) ||
+           slice_equal(path, SLICE_LITERAL("/v1/txn"));
+}
+
+int http_overload_status(const struct http_request *request, int usual)
+{
+    return limit_may_serve_locks(request->path) ? 500 : usual;
+}
+
+/* Keys and sessions do not get Consul's text, which a Consul agent would turn into 429 or 503. */
+static const char RETRY[] = "the request rate is too high, try again";
+
+/* Applies limits.request_limits. Returns false if it has rejected the request. */
+static bool limit_check_kind(struct http_request *request, struct http_buckets *buckets)
+{
+    struct http_server *http = request->conn->http;
+    const struct http_limits *limits = &http->options.limits;
+    const bool reads = request->method == HTTP_METHOD_GET || request->method == HTTP_METHOD_HEAD;
+
+    if (reads ? rate_take(&buckets->reads, &limits->reads, uv_hrtime())
+              : rate_take(&buckets->writes, &limits->writes, uv_hrtime())) {
+        return true;
+    }
+    metrics_count(http->options.metrics, METRIC_RPC_RATE_LIMIT_EXCEEDED, 1);
+    log_write(LOG_DEBUG, "agent.server.rpc-rate-limit",
+              "RPC exceeded allowed rate limit: limit_type=global/%s limit_enforced=%s",
+              reads ? "read" : "write", limits->enforced ? "true" : "false");
+    if (!limits->enforced) {
+        return true;
+    }
+    if (limit_may_serve_locks(request->path)) {
+        http_reply_error(request, 500, "%s", RETRY);
+    } else if (!reads && http->options.consensus != NULL &&
+               consensus_is_leader(http->options.consensus)) {
+        http_reply_error(request, 503,
+                         "rate limit exceeded for operation that can only be performed by the "
+                         "leader, try again later");
+    } else {
+        http_reply_error(request, 429,
+                         "rate limit exceeded, try again later or against a different server");
+    }
+    return false;
+}
+
+/* A request that a server passes to another datacenter counts over there. DNS mirrors retry theirs
+ * throughout a WAN outage, which must not use up the rate that the local Patroni needs. */
+static bool limit_spares(const struct http_request *request)
+{
+    /* An agent registers a new primary and follows the catalog with requests of its own. */
+    if (request->conn->agent != NULL &&
+        slice_starts_with(request->path, SLICE_LITERAL("/v1/internal/"))) {
+        return true;
+    }
+    return slice_starts_with(request->path, SLICE_LITERAL("/v1/operator/")) ||
+           (request->conn->http->options.router != NULL &&
+            (request->private->route->relayed ||
+             slice_starts_with(request->path, SLICE_LITERAL("/v1/internal/query/failover/"))));
+}
+
+bool http_limit_check(struct http_request *request)
+{
+    struct http_server *http = request->conn->http;
+
+    if (http_is_local(request->path)) {
+        return true;
+    }
+    struct http_buckets *buckets = &request->conn->http->buckets[http_has_own_quotas(request)];
+
+    /* Forwarded requests are exempt, because the client agent has already counted them, and
+     * applied its own limits.rpc_rate. */
+    if (request->conn->agent == NULL && slice_starts_with(request->path, SLICE_LITERAL("/v1/"))) {
+        metrics_count(http->options.metrics, METRIC_CLIENT_RPC, 1);
+    }
+    if (request->conn->agent == NULL &&
+        !rate_take(&buckets->requests, &http->options.limits.requests, uv_hrtime())) {
+        metrics_count(http->options.metrics, METRIC_CLIENT_RPC_EXCEEDED, 1);
+        if (limit_may_serve_locks(request->path)) {
+            http_reply_error(request, 500, "%s", RETRY);
+        } else {
+            http_reply_empty(request, 429);
+        }
+        return false;
+    }
+    request->private->counted = true;
+    return limit_spares(request) || limit_check_kind(request, buckets);
+}
+
+void http_limit_refund(struct http_request *request)
+{
+    if (!request->private->counted) {
+        return;
+    }
+    struct http_buckets *buckets = &request->conn->http->buckets[http_has_own_quotas(request)];
+
+    if (request->conn->agent == NULL) {
+        rate_refund(&buckets->requests);
+    }
+    if (!limit_spares(request)) {
+        rate_refund(request->method == HTTP_METHOD_GET ? &buckets->reads : &buckets->writes);
+    }
+}
+
+double http_server_rates_used(const struct http_server *http)
+{
+    const struct http_limits *limits = &http->options.limits;
+    const uint64_t now_ns = uv_hrtime();
+    double used = 0;
+
+    for (size_t i = 0; i < ARRAY_COUNT(http->buckets); i++) {
+        used = fmax(used, rate_used(&http->buckets[i].requests, &limits->requests, now_ns));
+        if (limits->enforced) {
+            used = fmax(used, rate_used(&http->buckets[i].reads, &limits->reads, now_ns));
+            used = fmax(used, rate_used(&http->buckets[i].writes, &limits->writes, now_ns));
+        }
+    }
+    return used;
 }

@@ -178,6 +178,7 @@ void http_read_park(struct http_request *request)
     struct http_conn *conn = request->conn;
 
     http_request_set_phase(request, HTTP_PHASE_PARKED);
+    request->private->starved_ms = 0;
     /* Set the deadline only on the first wait. A query that was woken without a new result and
      * waits again keeps its original deadline. */
     if (conn->deadline_ms == UINT64_MAX) {
@@ -267,34 +268,17 @@ void http_read_fail(struct http_request *request, int error)
     http_reply_failure(request, request->private->spec.flags, http_read_strerror(request, error));
 }
 
-/* Returns true if the request waits in Patroni's queue. The result is not stored, because the
- * permissions can change while the request waits. Without ACLs, or if the anonymous token may
- * write, any client can get into that queue. Blocking queries without a token stay out of it,
- * because one change could put thousands of them ahead of Patroni. */
-static bool read_comes_first(const struct http_request *request)
-{
-    const struct http_request_private *private = request->private;
-
-    return private->claims_priority && (private->min_index == 0 || http_has_own_token(request)) &&
-           caller_may(&request->caller, RESOURCE_KEY, request->rest, ACCESS_WRITE);
-}
-
-/* Returns true if a token supports the request's claim to be Patroni's. Only such a request gets
- * priority in scans and streams. */
-static bool read_is_patronis(const struct http_request *request)
-{
-    return http_has_own_token(request) && read_comes_first(request);
-}
-
 /* Returns true if the request may read more than one chunk of a listing in its turn. A stream would
  * repeat that work, and might have to wait for a snapshot. */
 static bool read_persists(const struct http_request *request)
 {
     /* Every client that may write some keys can fill its host's queue with long listings. */
-    if (read_comes_first(request) && http_has_backlog(request->conn, HTTP_WORK_PATRONI)) {
+    if (http_limits_of(request->conn)->reads_first &&
+        http_has_backlog(request->conn, HTTP_WORK_PATRONI)) {
         return false;
     }
-    return request->private->woken || request->private->shared != NULL || read_is_patronis(request);
+    return request->private->woken || request->private->shared != NULL ||
+           http_limits_of(request->conn)->lists_first;
 }
 
 /* Runs the endpoint's read and fills `result`. If the result is a long listing, reads only its
@@ -364,7 +348,7 @@ static enum http_work read_work(const struct http_request *request)
     const struct http_request_private *private = request->private;
     const bool blocking = private->min_index > 0 || private->woken;
 
-    if (read_comes_first(request)) {
+    if (http_limits_of(request->conn)->reads_first) {
         return HTTP_WORK_PATRONI;
     }
     if (private->spec.chunk == NULL || private->route->agents_only) {
@@ -381,7 +365,8 @@ static bool read_may_share(const struct http_request *request)
     const struct http_request_private *private = request->private;
 
     return (private->spec.flags & HTTP_READ_SHARED) != 0 &&
-           (private->min_index > 0 || private->is_cached) && !read_is_patronis(request) &&
+           (private->min_index > 0 || private->is_cached) &&
+           !http_limits_of(request->conn)->lists_first &&
            (private->spec.chunk != NULL || private->woken);
 }
 
@@ -446,6 +431,7 @@ static void read_run(struct http_request *request, const struct consensus_freshn
     if (!http_reauthorize(request) || read_hold(request)) {
         return;
     }
+    http_classify_caller(request->conn, true);
     /* The read has waited for memory, and others have taken it since. */
     if (!http_room_is_free(request)) {
         http_room_wait(request);
@@ -453,7 +439,7 @@ static void read_run(struct http_request *request, const struct consensus_freshn
     }
     /* The token may have lost the permission with which the request entered Patroni's queue. */
     if (http->resuming == request->conn && request->conn->work == HTTP_WORK_PATRONI &&
-        !read_comes_first(request)) {
+        !http_limits_of(request->conn)->reads_first) {
         read_suspend(request);
         http_read_enqueue(request);
         return;
@@ -479,7 +465,7 @@ static void read_run(struct http_request *request, const struct consensus_freshn
     } else if (result.deferred) {
         assert(private->phase == HTTP_PHASE_HANDLER);
     } else if (!whole) {
-        http_chunks_start(request, freshness, read_is_patronis(request));
+        http_chunks_start(request, freshness);
     } else if (!result.error && http_read_blocks(request, result.index)) {
         http_shared_publish(request, &(struct http_read_result){.index = result.index}, NULL);
         read_block(request, result.index);
@@ -737,14 +723,13 @@ void http_read_start(struct http_request *request, const struct http_read_spec *
     }
     private->spec = *spec;
     private->woken = false;
-    private->claims_priority =
-        http_is_from_patroni(request) && slice_starts_with(request->path, SLICE_LITERAL("/v1/kv/"));
     /* A read may wait for long, and its parameters and filter are larger than the bytes for which
      * it was admitted. */
     if (!http_parse_common(request) || !http_check_datacenter(request, spec->flags) ||
         !http_request_charge(request)) {
         return;
     }
+    http_classify_caller(request->conn, true);
     private->is_cached =
         (spec->flags & HTTP_READ_CACHEABLE) != 0 && http_has_param(request, "cached");
     if (private->is_cached) {

@@ -42,21 +42,6 @@ void http_read_close(struct http_server *http);
 void http_read_reply(struct http_request *request, struct http_read_result *result,
                      const struct consensus_freshness *freshness);
 
-/* --- http_scheduler.c --- */
-void http_scheduler_init(struct http_server *http);
-void http_scheduler_close(struct http_server *http, uv_close_cb closed);
-/* Schedules work for the next event loop iteration: responding to blocking queries that a change
- * has woken, and continuing long listings. */
-void http_scheduler_start(struct http_server *http);
-/* Reports a step of listings that began at `began_ns` (uv_hrtime). One record cannot be split, so a
- * step can be long. A write needs many iterations, and would wait for such a step in each of them.
- * Listings therefore rest for as long as it took. */
-void http_rest_after(struct http_server *http, uint64_t began_ns);
-/* Returns true if `work` must wait for the end of a rest. */
-bool http_rests(const struct http_server *http, enum http_work work);
-/* Starts http->stream_timer, unless it is already running. */
-void http_scheduler_start_timer(struct http_server *http);
-
 /* --- http_chunks.c --- */
 
 /* The stages of a long listing, which is a response with many entries that http_chunks.c reads and
@@ -77,17 +62,17 @@ struct http_chunks {
     struct http_request *request;
     struct consensus_freshness freshness;
     enum http_chunks_state state;
-    bool first; /* As in http_chunks_start. */
     bool waits; /* Waiting for the client to read the previous chunk. */
     /* The client reads too slowly, so the rest of the listing is being copied into `body`, which
      * lets the store snapshot be closed. */
     bool copies;
-    bool last; /* The final chunk has been sent. */
+    bool starves; /* The copy waits for memory until the next tick. */
+    bool last;    /* The final chunk has been sent. */
     bool txn_open;
     struct store_txn txn;
     uint64_t sent_bytes; /* Bytes sent since the last stall check. */
-    unsigned stalled_ms;
-    uint64_t copied_bytes;
+    unsigned stalled_ms, starved_ms;
+    struct budget_charge charge; /* The memory of `body`, once the listing is long. */
     struct http_chunk chunk;
     /* A second cursor that reads ahead of `chunk` to compute X-Consul-Index. */
     struct http_chunk scout;
@@ -101,10 +86,8 @@ struct http_chunks {
 };
 
 /* Responds with a long listing, which the endpoint's http_read_spec.chunk callback reads in
- * chunks. If `first` is true, the listing is Patroni's. It gets a snapshot before its client's
- * other queued ones, or an extra one. */
-void http_chunks_start(struct http_request *request, const struct consensus_freshness *freshness,
-                       bool first);
+ * chunks. */
+void http_chunks_start(struct http_request *request, const struct consensus_freshness *freshness);
 void http_chunks_cancel(struct http_request *request);
 /* Returns a static message for the error of a read's transaction, which its filter may have caused.
  */
@@ -116,12 +99,12 @@ bool http_chunks_body(struct http_request *request, int status, const char *cont
                       const struct http_meta *meta, struct http_body *body);
 /* Called when the previous chunk has been written to the client. */
 void http_chunks_sent(struct http_conn *conn);
-bool http_chunks_can_step(const struct http_chunks *chunks);
-/* Returns the queued listing that gets the next store snapshot, or NULL if the queue is empty or no
- * snapshot is available. */
+/* Returns the queued listing that gets the next store snapshot, or NULL if none does now. */
 struct http_chunks *http_chunks_next(struct http_server *http);
-/* Does a bounded amount of work on the listing. It may free `stream`. */
-void http_chunks_step(struct http_chunks *chunks);
+/* Starts as many queued listings as there are store snapshots for. */
+void http_chunks_admit(struct http_server *http);
+/* Calls http_chunks_tick for all listings, and fails those that have been queued for too long. */
+void http_chunks_tick_all(struct http_server *http);
 /* Checks whether the client has stalled. Called every HTTP_CHUNKS_TICK_MS. */
 void http_chunks_tick(struct http_chunks *chunks);
 

@@ -41,7 +41,6 @@ struct http_relay {
     struct upstream_exchange *exchange;
     struct buffer head;  /* Buffers the response head until it is complete. */
     bool headed;         /* The response head has been passed to the client. */
-    size_t remote_bytes; /* The part of http_server.remote_bytes that this request accounts for. */
     bool may_wait;       /* The request may be sent again if there is no memory for its response. */
     bool reserved;       /* http_server.relay_reserved_bytes includes `window_bytes`. */
     size_t window_bytes; /* What the server sends of the response before the client reads it. */
@@ -54,8 +53,10 @@ static void relay_on_free(struct http_request *request)
     struct http_relay *relay = request->private->relay;
 
     request->private->relay = NULL;
-    request->conn->http->remote_bytes -= relay->remote_bytes;
-    request->conn->http->relay_reserved_bytes -= relay->reserved ? relay->window_bytes : 0;
+    if (relay->reserved) {
+        request->conn->client->relays--;
+        request->conn->http->relay_reserved_bytes -= relay->window_bytes;
+    }
     if (relay->exchange != NULL) {
         upstream_close(relay->exchange);
     }
@@ -74,15 +75,19 @@ static void relay_on_cancel(struct http_request *request)
 
 /* Reserves the memory for what the server may send while the client does not read. Beyond
  * MUX_CONN_HELD_BYTES_MAX, the channel would be reset. Returns false if there is no such memory. */
-static bool relay_reserve(struct http_relay *relay)
+bool http_relay_reserve(struct http_conn *conn)
 {
-    struct http_server *http = relay->conn->http;
-    const bool modest =
-        relay->window_bytes <= BUDGET_SMALL_BYTES || !budget_has_response(&relay->conn->charge);
+    struct http_relay *relay = conn->private.relay;
+    struct http_server *http = conn->http;
+    const bool modest = relay->window_bytes <= BUDGET_SMALL_BYTES || conn->client->relays == 0;
 
+    if (relay->partial) {
+        return true; /* The whole response has arrived. */
+    }
     relay->reserved = http->relay_reserved_bytes + relay->window_bytes <=
                       RELAY_RESERVED_BYTES_MAX + (modest ? RELAY_EXTRA_BYTES : 0U);
     http->relay_reserved_bytes += relay->reserved ? relay->window_bytes : 0;
+    conn->client->relays += relay->reserved;
     return relay->reserved;
 }
 
@@ -105,16 +110,11 @@ static bool relay_accepts(void *context, struct slice start)
     if (bytes <= HTTP_COPY_BYTES_MAX ||
         (http_room_admit(request, NULL,
                          relay->conn->call != NULL ? bytes : min_u64(bytes, RELAY_CHUNK_BYTES)) &&
-         relay_reserve(relay))) {
+         http_relay_reserve(relay->conn))) {
         return true;
     }
     http_room_wait(request);
     return false;
-}
-
-bool http_relay_reserve(struct http_conn *conn)
-{
-    return conn->private.relay->partial || relay_reserve(conn->private.relay);
 }
 
 static void relay_reply_rebuilt(struct http_request *request);
@@ -392,7 +392,7 @@ static void relay_put_head(struct http_request *request, struct http_kept_query 
 
 /* Returns the upstream of another datacenter. If there is none, responds and returns NULL. */
 static struct upstream *relay_choose(struct http_request *request, struct slice datacenter,
-                                     size_t body_bytes)
+                                     bool has_body)
 {
     struct upstream *upstream = http_remote_upstream(request, datacenter);
 
@@ -400,7 +400,7 @@ static struct upstream *relay_choose(struct http_request *request, struct slice 
         http_reply_text(request, 500, SLICE_LITERAL(UPSTREAM_NO_PATH));
         return NULL;
     }
-    return http_remote_admit(request, upstream, datacenter, body_bytes) ? upstream : NULL;
+    return http_remote_admit(request, upstream, datacenter, has_body) ? upstream : NULL;
 }
 
 /* Sends the request with as much of its body as has arrived. It goes to a server of this datacenter
@@ -412,8 +412,8 @@ static bool relay_open(struct http_request *request, struct upstream *local,
     static const unsigned char nobody[16];
     struct http_conn *conn = request->conn;
     const bool remote = local == NULL;
-    const size_t body_bytes = open_ended ? RELAY_STREAMED_BYTES : request->body.size;
-    struct upstream *upstream = remote ? relay_choose(request, datacenter, body_bytes) : local;
+    const bool has_body = open_ended || request->body.size > 0;
+    struct upstream *upstream = remote ? relay_choose(request, datacenter, has_body) : local;
 
     if (upstream == NULL) {
         return false;
@@ -454,9 +454,10 @@ static bool relay_open(struct http_request *request, struct upstream *local,
         return false;
     }
     relay->may_wait = request->method == HTTP_METHOD_GET && !open_ended && conn->client != NULL &&
-                      !http_is_from_patroni(request);
-    relay->remote_bytes = remote ? body_bytes : 0;
-    conn->http->remote_bytes += relay->remote_bytes;
+                      http_limits_of(conn)->waits;
+    if (remote && open_ended) {
+        request->owned_bytes += RELAY_STREAMED_BYTES;
+    }
     request->private->relay = relay;
     request->on_free = relay_on_free;
     request->on_cancel = relay_on_cancel;
@@ -505,7 +506,7 @@ bool http_relay_streams(const struct http_request *request)
     }
     /* Only the server can check the token, so a buffered body counts as anonymous here. During a
      * flood it would be refused. Pass it on instead, and let the server's budget decide. */
-    return request->content_length > HTTP_SMALL_BODY_BYTES && budget_is_scarce() &&
+    return request->content_length > HTTP_SMALL_BODY_BYTES && budget_is_scarce(true) &&
            (http_token_sent(request).size > 0 || acl->tokens[ACL_USE_DEFAULT][0] != '\0');
 }
 

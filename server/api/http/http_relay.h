@@ -43,7 +43,7 @@ struct upstream *http_remote_upstream(const struct http_request *request, struct
 /* Checks the limits on the requests that wait for other datacenters. If one is reached, responds
  * with http_overload_status and returns false. */
 bool http_remote_admit(struct http_request *request, const struct upstream *upstream,
-                       struct slice datacenter, size_t body_bytes);
+                       struct slice datacenter, bool has_body);
 /* Appends the head with which the request goes to another datacenter. If a store error leaves it
  * unknown whether the token may travel, responds with 500 and returns false. */
 MUST_CHECK bool http_remote_put_head(struct http_request *request, struct buffer *out);

@@ -16,12 +16,7 @@
 #define NODE_HEADER OWN_HEADER_PREFIX "Node" /* The name of the client's agent. */
 #define CALL_HEADER OWN_HEADER_PREFIX "Call" /* The request was a Consul agent's RPC call. */
 
-enum {
-    /* Maximum total size of the request bodies that a server holds for other datacenters. Further
-     * requests with a body are refused. */
-    HTTP_REMOTE_BYTES_MAX = 64 * 1024 * 1024,
-    HTTP_NODE_BYTES_MAX = 255,
-};
+enum { HTTP_NODE_BYTES_MAX = 255 };
 
 struct slice http_other_datacenter(const struct http_request *request)
 {
@@ -86,12 +81,12 @@ struct upstream *http_remote_upstream(const struct http_request *request, struct
 }
 
 bool http_remote_admit(struct http_request *request, const struct upstream *upstream,
-                       struct slice datacenter, size_t body_bytes)
+                       struct slice datacenter, bool has_body)
 {
     char name[ROUTER_NAME_BYTES_MAX + 1] = "";
 
     if (upstream_exchange_count(upstream) < ROUTER_CLIENT_REQUESTS_MAX &&
-        request->conn->http->remote_bytes + body_bytes <= HTTP_REMOTE_BYTES_MAX) {
+        (!has_body || !budget_is_crowded(&request->conn->charge))) {
         return true;
     }
     (void)slice_copy_text(datacenter, name, sizeof(name)); /* The name of a known one fits. */

@@ -304,7 +304,7 @@ static void reply_note_denial(const struct http_request *request)
     struct http_server *http = request->conn->http;
     struct buffer token = {0};
 
-    if (!http_is_from_patroni(request) || http_is_from_fence(request) ||
+    if (!http_is_from_patroni(request) ||
         !slice_copy_text(http_journal_origin(request).text[JOURNAL_AGENT], http->denied.node,
                          sizeof(http->denied.node))) {
         return;

@@ -403,7 +403,7 @@ bool http_route_check(struct http_request *request)
      * response, or in http_conn_authenticated. */
     if (http_acl_must_authenticate(request)) {
         request->private->authenticating = true;
-        http_conn_classify(request->conn);
+        http_classify_caller(request->conn, false);
         http_route_dispatch(request);
         return false;
     }
@@ -458,10 +458,7 @@ bool http_archive_admit(struct http_request *request)
     if (!request->private->route->spooled) {
         return true;
     }
-    if (conn->http->archives == HTTP_ARCHIVES_MAX && !http_slot_reclaim(conn->http, true)) {
-        http_add_header(request, "Retry-After", "5");
-        http_reply_error(request, 503, "%d snapshots are being restored, try again later",
-                         HTTP_ARCHIVES_MAX);
+    if (!http_slot_admit(request, true)) {
         return false;
     }
     conn->spool = http_spool_new(conn);

@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "kv/store.h"
+#include "kv/util/hash.h"
 #include "kv/util/macros.h"
 #include "kv/util/splitmix.h"
 #include "server/api/http/http_admission.h"
@@ -244,18 +245,6 @@ static void server_on_timer(uv_timer_t *timer)
 
 /* --- clients --- */
 
-/* Returns the hash bucket for this client address. */
-static struct http_client **client_bucket(struct http_server *http, const unsigned char key[16])
-{
-    const size_t bucket_count = ARRAY_COUNT(http->clients);
-    unsigned hash = 0;
-
-    for (size_t i = 0; i < 16; i++) {
-        hash = hash * 31 + key[i];
-    }
-    return &http->clients[hash % bucket_count];
-}
-
 static struct http_client *client_get(struct http_server *http, const struct sockaddr *address)
 {
     unsigned char key[16] = {0};
@@ -270,9 +259,12 @@ static struct http_client *client_get(struct http_server *http, const struct soc
     } else if (address->sa_family == AF_INET6) {
         memcpy(key, &((const struct sockaddr_in6 *)(const void *)address)->sin6_addr, 16);
     }
-    struct http_client **bucket = client_bucket(http, key);
+    const uint32_t hash = (uint32_t)(hash_bytes(http->tokens_seed, key, sizeof(key)) >> 24);
 
-    for (struct http_client *client = *bucket; client != NULL; client = client->next) {
+    for (struct hash_link *link = hash_table_find(&http->clients, hash); link != NULL;
+         link = hash_table_find_next(link)) {
+        struct http_client *client = CONTAINER_OF(link, struct http_client, link);
+
         if (memcmp(client->address, key, sizeof(key)) == 0) {
             client->count++;
             return client;
@@ -280,7 +272,8 @@ static struct http_client *client_get(struct http_server *http, const struct soc
     }
     struct http_client *client = calloc(1, sizeof(*client));
 
-    if (client == NULL || (client->budget = budget_new(BUDGET_HTTP, key)) == NULL) {
+    if (client == NULL || !hash_table_reserve(&http->clients) ||
+        (client->budget = budget_new(BUDGET_HTTP, key)) == NULL) {
         free(client);
         return NULL;
     }
@@ -289,8 +282,7 @@ static struct http_client *client_get(struct http_server *http, const struct soc
                     address_is_loopback(key, address->sa_family == AF_INET ? 4 : sizeof(key));
     client->count = 1;
     TAILQ_INIT(&client->waiting);
-    client->next = *bucket;
-    *bucket = client;
+    hash_table_insert(&http->clients, &client->link, hash);
     return client;
 }
 
@@ -299,13 +291,7 @@ void http_client_put(struct http_server *http, struct http_client *client)
     if (client == NULL || --client->count > 0) {
         return;
     }
-    struct http_client **at = client_bucket(http, client->address);
-
-    while (*at != client) {
-        assert(*at != NULL);
-        at = &(*at)->next;
-    }
-    *at = client->next;
+    hash_table_remove(&http->clients, &client->link);
     budget_unref(client->budget);
     free(client);
 }
@@ -327,6 +313,7 @@ void http_server_maybe_free(struct http_server *http)
     buffer_deinit(&http->command);
     http_sequence_deinit(http);
     buffer_deinit(&http->response_headers);
+    hash_table_deinit(&http->clients);
     free(http->timings);
     free(http->deadlines);
     free(http);
@@ -414,11 +401,12 @@ static void server_on_connection(struct stream_listener *listener, int status)
     }
     conn->https = listener >= &http->listeners[http->plain_count];
     conn_identify(conn);
-    if (!http_anonymous_admit(conn)) {
-        http_conn_close(conn);
-        return;
+    if (http->options.acl->enabled && conn->client != NULL && !conn->client->local) {
+        http_anonymous_count(conn);
     }
-    http_quota_admit(conn);
+    if (conn->state != HTTP_CONN_CLOSED) {
+        http_quota_admit(conn);
+    }
 }
 
 static void server_on_listener_closed(struct stream_listener *listener)
@@ -556,7 +544,6 @@ int http_server_new(const struct http_options *options, struct http_server **out
     http->timer.data = http;
     http->drain_timer.data = http;
     http->handles = 2;
-    TAILQ_INIT(&http->anonymous);
     http_scheduler_init(http);
     http_sequence_init(http);
     http_read_open(http);

@@ -76,7 +76,7 @@ static void shared_free(struct http_server *http, struct http_shared_response *s
         TAILQ_REMOVE(&http->sharing.complete, shared, entry);
     }
     hash_table_remove(&http->sharing.by_key, &shared->link);
-    http->sharing.bytes -= shared->bytes;
+    budget_pool_set(BUDGET_SHARED, &shared->bytes, 0);
     http_gzip_free(&http->gzip, shared->gzip);
     http_body_unref(shared->body);
     buffer_deinit(&shared->key);
@@ -85,27 +85,13 @@ static void shared_free(struct http_server *http, struct http_shared_response *s
     free(shared);
 }
 
-/* A response that a connection is still sending must stay, so that its memory remains counted. */
-static bool shared_is_being_sent(const struct http_shared_response *shared)
+/* Frees the least recently used responses: `all`, or until the pool has room. A body that is still
+ * being sent remains, and its peer is charged for it. */
+static void sharing_shrink(struct http_server *http, bool all)
 {
-    const struct http_body *body = shared->body;
-
-    return body != NULL &&
-           (body->references > 1 || (body->packed != NULL && body->packed->references > 1));
-}
-
-/* Frees the least recently used responses until at most `bytes` are in use, if that is possible. */
-static void sharing_shrink(struct http_server *http, size_t bytes)
-{
-    struct http_shared_response *next = TAILQ_FIRST(&http->sharing.complete);
-
-    while (next != NULL && http->sharing.bytes > bytes) {
-        struct http_shared_response *shared = next;
-
-        next = TAILQ_NEXT(shared, entry);
-        if (!shared_is_being_sent(shared)) {
-            shared_free(http, shared);
-        }
+    while (!TAILQ_EMPTY(&http->sharing.complete) &&
+           (all || budget_pool_is_full(BUDGET_SHARED, 0))) {
+        shared_free(http, TAILQ_FIRST(&http->sharing.complete));
     }
 }
 
@@ -114,17 +100,14 @@ static void sharing_shrink(struct http_server *http, size_t bytes)
 static bool shared_charge(struct http_server *http, struct http_shared_response *shared,
                           const struct buffer *body)
 {
-    const size_t bytes_max = HTTP_SHARED_TOTAL_BYTES_MAX - http->sharing.kept.bytes;
-
     if (body->size > HTTP_SHARED_BYTES_MAX) {
         return false;
     }
-    http->sharing.bytes -= shared->bytes;
-    shared->bytes = sizeof(*shared) + shared->key.capacity + shared->headers.capacity +
-                    body->capacity + body->size;
-    http->sharing.bytes += shared->bytes;
-    sharing_shrink(http, bytes_max);
-    return http->sharing.bytes <= bytes_max;
+    budget_pool_set(BUDGET_SHARED, &shared->bytes,
+                    sizeof(*shared) + shared->key.capacity + shared->headers.capacity +
+                        body->capacity + body->size);
+    sharing_shrink(http, false);
+    return !budget_pool_is_full(BUDGET_SHARED, 0);
 }
 
 /* --- reading for others --- */
@@ -140,7 +123,7 @@ static void shared_begin(struct http_request *request, struct slice key, uint32_
     }
     /* All responses are outdated, and no query that could still use one is queued. */
     if (http->sharing.changed == http->sharing.clock && http->queued_count == 0) {
-        sharing_shrink(http, 0);
+        sharing_shrink(http, true);
     }
     hash_table_insert(&http->sharing.by_key, &shared->link, hash);
     buffer_append_slice(&shared->key, key);
@@ -370,7 +353,7 @@ void http_sharing_tick(struct http_server *http)
         struct http_shared_response *shared = next;
 
         next = TAILQ_NEXT(shared, entry);
-        if (shared->is_idle && !shared_is_being_sent(shared)) {
+        if (shared->is_idle) {
             shared_free(http, shared);
         } else {
             shared->is_idle = true;
@@ -380,10 +363,8 @@ void http_sharing_tick(struct http_server *http)
 
 void http_sharing_close(struct http_server *http)
 {
-    while (!TAILQ_EMPTY(&http->sharing.complete)) {
-        shared_free(http, TAILQ_FIRST(&http->sharing.complete));
-    }
-    assert(http->sharing.bytes == 0);
+    sharing_shrink(http, true);
+    assert(http->sharing.by_key.count == 0);
     hash_table_deinit(&http->sharing.by_key);
     http_kept_close(http);
 }

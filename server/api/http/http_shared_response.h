@@ -14,9 +14,6 @@
 #include "server/api/http/http_queue.h"
 
 enum {
-    /* Maximum memory of all shared responses, including those that are still being read or sent,
-     * and of the kept bodies. Further queries are served singly. */
-    HTTP_SHARED_TOTAL_BYTES_MAX = 64 * 1024 * 1024,
     /* Maximum size of one shared response. A longer listing is streamed to each client. */
     HTTP_SHARED_BYTES_MAX = 16 * 1024 * 1024,
     /* A query that has waited for this many reads of others in vain reads for itself. */
@@ -30,7 +27,7 @@ struct http_shared_response {
     uint64_t began;                /* http_sharing.clock when the read began. */
     struct http_request *reader;   /* NULL once the read is complete. */
     struct http_conn_list waiting; /* The queries that wait for `reader`. */
-    size_t bytes;                  /* This response's part of http_sharing.bytes. */
+    size_t bytes;                  /* This response's part of the pool BUDGET_SHARED. */
     bool is_idle;                  /* No query has used it since the last http_sharing_tick. */
     /* result.body is unused. The status is 0 if the reader went on waiting, in which case only the
      * index is known. */
@@ -47,7 +44,6 @@ struct http_shared_response {
 struct http_sharing {
     struct hash_table by_key;
     TAILQ_HEAD(, http_shared_response) complete; /* The least recently used one comes first. */
-    size_t bytes;
     uint64_t clock;         /* A logical clock, which advances whenever a read begins. */
     uint64_t applied_index; /* The store's applied index when a query last looked. */
     uint64_t changed;       /* The clock when the store was last found to have changed. */

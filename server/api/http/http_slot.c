@@ -31,7 +31,8 @@ static bool slot_moved(const struct http_conn *conn, bool archives, uint64_t *by
     return true;
 }
 
-bool http_slot_reclaim(struct http_server *http, bool archives)
+/* Makes room for a new transfer by closing one that is too slow. Returns true if it has. */
+static bool slot_reclaim(struct http_server *http, bool archives)
 {
     for (struct http_conn *conn = http->conns; conn != NULL; conn = conn->next) {
         const uint64_t age_ms = uv_now(http->loop) - conn->slot_ms;
@@ -50,17 +51,18 @@ bool http_slot_reclaim(struct http_server *http, bool archives)
     return false;
 }
 
-bool http_save_admit(struct http_request *request)
+bool http_slot_admit(struct http_request *request, bool archives)
 {
     struct http_server *http = request->conn->http;
+    const unsigned count_max = archives ? HTTP_ARCHIVES_MAX : HTTP_SAVES_MAX;
 
-    if (http->saves == HTTP_SAVES_MAX && !http_slot_reclaim(http, false)) {
+    if ((archives ? http->archives : http->saves) == count_max && !slot_reclaim(http, archives)) {
         http_add_header(request, "Retry-After", "5");
-        http_reply_error(request, 503, "%d snapshots are being saved, try again later",
-                         HTTP_SAVES_MAX);
+        http_reply_error(request, 503, "%u snapshots are being %s, try again later", count_max,
+                         archives ? "restored" : "saved");
         return false;
     }
-    http->saves++;
+    http->saves += !archives; /* An upload is counted with its spool. */
     return true;
 }
 

@@ -44,9 +44,6 @@ void http_conn_init_state(struct http_conn *conn)
 void http_conn_set_state(struct http_conn *conn, enum http_conn_state state)
 {
     assert(!conn->http->checks_states || (states_before[state] & 1U << conn->state) != 0);
-    if ((state == HTTP_CONN_WRITE) != (conn->state == HTTP_CONN_WRITE)) {
-        budget_count_response(&conn->charge, state == HTTP_CONN_WRITE);
-    }
     conn->state = state;
 }
 

@@ -120,6 +120,7 @@ void http_server_metrics(struct http_server *http)
     for (const struct http_conn *conn = http->conns; conn != NULL; conn = conn->next) {
         parked += conn->private.phase == HTTP_PHASE_PARKED ? 1 : 0;
     }
+    metrics_gauge(metrics, METRIC_HTTP_CLIENT_BYTES, (double)budget_client_bytes());
     metrics_gauge(metrics, METRIC_HTTP_CONNECTIONS, (double)http->conn_count);
     metrics_gauge(metrics, METRIC_RPC_QUERIES_BLOCKING, (double)parked);
 }

@@ -140,7 +140,7 @@ static void write_submit(struct http_request *request, struct slice command,
                          consensus_propose_done done, void *context)
 {
     struct consensus *consensus = request->conn->http->options.consensus;
-    const uint64_t sender = consensus_sender(&request->caller, http_is_from_patroni(request));
+    const uint64_t sender = consensus_sender(&request->caller, http_has_own_quotas(request));
     struct buffer scratch = {0};
     const struct slice sequenced = write_add_sequence(request, command, &scratch);
 

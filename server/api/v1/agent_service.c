@@ -54,7 +54,7 @@ struct agent_request *agent_request_new(struct http_request *request,
     if (wait != NULL) {
         wait->request = request;
         wait->waiter.on_wake = on_wake;
-        wait->waiter.is_patronis = http_is_from_patroni(request);
+        wait->waiter.is_patronis = http_has_own_quotas(request);
         request->state = wait;
         request->on_free = agent_request_on_free;
         request->on_cancel = agent_request_on_cancel;

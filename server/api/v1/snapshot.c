@@ -76,7 +76,7 @@ struct snapshot_request {
     uint8_t acl_restrictions;
     archive_export exporter;
     struct snapshot_request *next_save; /* the save that waits for this one, or NULL */
-    /* This is a save that http_save_admit has admitted, so http_save_release must be called. */
+    /* This is a save that http_slot_admit has admitted, so http_save_release must be called. */
     bool saves;
     int fd; /* the archive file, or -1 */
     uint64_t bytes;
@@ -823,7 +823,7 @@ static void snapshot_handle(struct http_request *request)
     if (!http_check_datacenter(request, 0)) {
         return;
     }
-    if (request->method == HTTP_METHOD_GET && !http_save_admit(request)) {
+    if (request->method == HTTP_METHOD_GET && !http_slot_admit(request, false)) {
         return;
     }
     snapshot = snapshot_new(request);

@@ -25,8 +25,7 @@ static bool reads_cluster(const struct http_request *request, struct slice key, 
 {
     *scope = key;
     return request->method == HTTP_METHOD_GET && http_has_param(request, "recurse") &&
-           http_is_from_patroni(request) && !http_is_from_fence(request) &&
-           slice_take_suffix(scope, SLICE_LITERAL("/"));
+           http_is_from_patroni(request) && slice_take_suffix(scope, SLICE_LITERAL("/"));
 }
 
 /* Returns true if reads must stand in for better evidence. A member without servers only reads. An

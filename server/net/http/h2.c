@@ -422,6 +422,18 @@ size_t h2_stream_count(const struct h2_session *session)
     return session->stream_count;
 }
 
+struct h2_output h2_output(const struct h2_session *session)
+{
+    struct h2_output output = {.sent_bytes = session->sent_bytes, .charge = &session->charge};
+    const struct h2_stream *stream;
+
+    LIST_FOREACH(stream, &session->streams, entry)
+    {
+        output.queued_bytes += h2_queue_bytes(stream);
+    }
+    return output;
+}
+
 void h2_ping(struct h2_session *session)
 {
     h2_session_submitted(session, nghttp2_submit_ping(session->library, NGHTTP2_FLAG_NONE, NULL));

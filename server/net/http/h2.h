@@ -108,6 +108,13 @@ struct budget *h2_budget(const struct h2_session *session);
 void h2_stream_trust(struct h2_stream *stream);
 /* Returns the number of open streams, including released ones that still have output. */
 size_t h2_stream_count(const struct h2_session *session);
+struct h2_output {
+    size_t queued_bytes; /* The sum of h2_queue_bytes over all streams. */
+    uint64_t sent_bytes; /* The bytes of bodies that have left those queues so far. */
+    const struct budget_charge *charge; /* That of the session itself. Valid until on_down. */
+};
+/* Returns the state of the session's output. It takes time for each stream. */
+struct h2_output h2_output(const struct h2_session *session);
 /* Sends a ping. on_pong reports the acknowledgement. */
 void h2_ping(struct h2_session *session);
 /* Tells the peer to open no more streams. The session ends when the open ones have completed. */

@@ -70,6 +70,7 @@ struct h2_session {
     struct buffer out; /* Borrowed by `write` while `writing` is set. */
     bool writing;
     uint64_t write_ms;
+    uint64_t sent_bytes; /* See struct h2_output. */
 
     uint64_t heard_ms; /* When input last arrived. */
     uint64_t used_ms;  /* When a stream was last open. */

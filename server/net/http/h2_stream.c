@@ -112,7 +112,7 @@ static bool stream_submit_trailers(struct h2_stream *stream)
 static ssize_t library_on_body(nghttp2_session *library, int32_t id, uint8_t *to, size_t size,
                                uint32_t *flags, nghttp2_data_source *source, void *context)
 {
-    const struct h2_session *session = context;
+    struct h2_session *session = context;
     struct h2_stream *stream = source->ptr;
     const size_t queued = h2_queue_bytes(stream);
 
@@ -126,6 +126,7 @@ static ssize_t library_on_body(nghttp2_session *library, int32_t id, uint8_t *to
         memcpy(to, stream->out.data + stream->out_at, size);
     }
     stream->out_at += size;
+    session->sent_bytes += size;
     stream->progress_ms = uv_now(session->loop);
     if (size < queued) {
         return (ssize_t)size;

@@ -19,7 +19,7 @@ from harness import HTTP_PORT, Site, wait_for
 
 NODES = 2000
 VALUES = 24
-READERS = 8  # few enough that their responses fit into HTTP_CHUNKS_COPIES_BYTES_MAX
+READERS = 8
 MEMORY_MIB_MAX = 48  # memory that the allocator may retain after the responses are freed
 
 

@@ -269,9 +269,9 @@ def test_the_requests_that_wait_for_a_datacenter_are_limited(sites):
         assert here.put("local", "x") and lookup(here, "spared.service.dc2") == ["10.2.0.5"]
     wait_for("room for requests", lambda: write() == (200, b"true"), 30)
     with hold(128 + 1, b"PUT /v1/kv/slow?dc=dc2 HTTP/1.1\r\nTransfer-Encoding: chunked"):
-        wait_for("the limit on bodies", lambda: write() == refusal, 30)
+        # The bodies count against the memory of their sender, so only that is refused.
+        assert write() == (200, b"true")
         assert here.put("local", "x") and here.get_json("/v1/kv/limited?dc=dc2")
-    wait_for("room for bodies", lambda: write() == (200, b"true"), 30)
 
 
 def test_cached_names_survive_a_cut_link_and_requests_fail(sites):

@@ -39,7 +39,7 @@ static int tear_down(void **state)
     for (size_t i = 0; i < PEERS; i++) {
         budget_unref(peers[i]); /* It asserts that nothing is still charged. */
     }
-    assert_false(budget_is_scarce());
+    assert_false(budget_is_scarce(true));
     return 0;
 }
 
@@ -103,14 +103,43 @@ static void anonymous_clients_leave_the_rest_to_the_others(void **state)
             fits(peers[step % PEERS], BUDGET_TOTAL_BYTES_MAX - BUDGET_ANONYMOUS_BYTES_MAX, false));
         assert_true(fits(newcomer, BUDGET_SMALL_BYTES, true));
     }
-    assert_true(budget_is_scarce());
+    assert_true(budget_is_scarce(true));
     assert_false(fits(newcomer, BUDGET_RESERVED_BYTES, true));
     budget_unref(newcomer);
+}
+
+static void the_pools_yield_to_requests_but_keep_a_quarter(void **state)
+{
+    static const size_t sizes[BUDGET_POOLS] = {BUDGET_CONNS_BYTES_MAX, BUDGET_SHARED_BYTES_MAX};
+    size_t counted[BUDGET_POOLS] = {0};
+    unsigned seed = 3;
+    int64_t sum = 0;
+
+    (void)state;
+    for (size_t step = 0; step < STEPS; step++) {
+        const enum budget_pool pool = (enum budget_pool)(step % BUDGET_POOLS);
+        const size_t bytes = (size_t)rand_r(&seed) % (2 * sizes[pool]);
+
+        sum += charge_randomly(&seed, 2 * VALUE_BYTES, step % 3 == 0);
+        budget_pool_set(pool, &counted[pool], 0);
+        if (budget_pool_is_full(pool, bytes)) {
+            assert_true(bytes > sizes[pool] / 4);
+            continue;
+        }
+        budget_pool_set(pool, &counted[pool], bytes);
+        assert_int_equal(budget_client_bytes(), (size_t)sum + counted[0] + counted[1]);
+        assert_true(bytes <= sizes[pool]);
+        assert_true(bytes <= sizes[pool] / 4 || budget_client_bytes() <= BUDGET_ACCOUNT_BYTES_MAX);
+    }
+    budget_pool_set(BUDGET_CONNS, &counted[BUDGET_CONNS], 0);
+    budget_pool_set(BUDGET_SHARED, &counted[BUDGET_SHARED], 0);
 }
 
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(the_pools_yield_to_requests_but_keep_a_quarter, set_up,
+                                        tear_down),
         cmocka_unit_test_setup_teardown(all_addresses_and_ports_share_one_total, set_up, tear_down),
         cmocka_unit_test_setup_teardown(anonymous_clients_leave_the_rest_to_the_others, set_up,
                                         tear_down),

@@ -193,10 +193,10 @@ static void client_connect(struct fixture *fixture, const char *ip)
 static void test_an_iteration_begins_and_advances_only_a_few_handshakes(void **state)
 {
     struct fixture *fixture = *state;
-    const size_t count = 2 * (size_t)HANDSHAKE_TURN_STEPS;
+    const size_t count = 2 * (size_t)HANDSHAKE_BATCH_STEPS;
 
     queue_sockets(fixture, count);
-    for (size_t begun = HANDSHAKE_TURN_STARTS; begun <= count; begun += HANDSHAKE_TURN_STARTS) {
+    for (size_t begun = HANDSHAKE_BATCH_STARTS; begun <= count; begun += HANDSHAKE_BATCH_STARTS) {
         iterate(fixture);
         assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), begun);
     }
@@ -204,7 +204,7 @@ static void test_an_iteration_begins_and_advances_only_a_few_handshakes(void **s
     hold_until(fixture, step_count(fixture) == count);
     resume_handshakes(fixture);
     iterate(fixture);
-    assert_int_equal(step_count(fixture), HANDSHAKE_TURN_STEPS);
+    assert_int_equal(step_count(fixture), HANDSHAKE_BATCH_STEPS);
     iterate(fixture);
     assert_int_equal(step_count(fixture), 0);
     assert_false(uv_is_active((uv_handle_t *)&fixture->queue.idle));
@@ -274,15 +274,15 @@ static void test_neither_new_connections_nor_long_iterations_starve_the_handshak
 {
     struct fixture *fixture = *state;
 
-    assert_int_equal(queue_turns(true, HANDSHAKE_YIELD_MS - 1), 0);
-    assert_int_equal(queue_turns(true, HANDSHAKE_YIELD_MS), 1);
-    assert_int_equal(queue_turns(false, UINT64_MAX), HANDSHAKE_TURNS_MAX);
+    assert_int_equal(queue_batches(true, HANDSHAKE_YIELD_MS - 1), 0);
+    assert_int_equal(queue_batches(true, HANDSHAKE_YIELD_MS), 1);
+    assert_int_equal(queue_batches(false, UINT64_MAX), HANDSHAKE_BATCHES_MAX);
 
     queue_sockets(fixture, 10);
     fixture->queue.accepted = true;
-    fixture->queue.waiting_since_ms = uv_now(&fixture->loop) - 2 * (uint64_t)HANDSHAKE_TURN_MS;
+    fixture->queue.waiting_since_ms = uv_now(&fixture->loop) - 2 * (uint64_t)HANDSHAKE_BATCH_MS;
     queue_on_idle(&fixture->queue.idle);
-    assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), 3 * HANDSHAKE_TURN_STARTS);
+    assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), 3 * HANDSHAKE_BATCH_STARTS);
 }
 
 static void count_start(struct stream *stream)
@@ -293,7 +293,7 @@ static void count_start(struct stream *stream)
 /* The HTTPS connections have all arrived before those of the server port. */
 static void test_the_ports_alternate_within_one_limit(void **state)
 {
-    enum { PAIRS = 3, HTTPS_COUNT = (PAIRS + 2) * HANDSHAKE_TURN_STARTS };
+    enum { PAIRS = 3, HTTPS_COUNT = (PAIRS + 2) * HANDSHAKE_BATCH_STARTS };
     struct fixture *fixture = *state;
     struct handshake https[HTTPS_COUNT] = {0};
     size_t https_begun = 0;
@@ -302,16 +302,16 @@ static void test_the_ports_alternate_within_one_limit(void **state)
     for (size_t i = 0; i < HTTPS_COUNT; i++) {
         handshake_queue_start(&fixture->queue, HANDSHAKE_HTTPS, &https[i], &stream, count_start);
     }
-    queue_sockets(fixture, (size_t)PAIRS * HANDSHAKE_TURN_STARTS);
+    queue_sockets(fixture, (size_t)PAIRS * HANDSHAKE_BATCH_STARTS);
     for (size_t pair = 1; pair <= PAIRS; pair++) {
         iterate(fixture);
-        assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), pair * HANDSHAKE_TURN_STARTS);
-        assert_int_equal(https_begun, (pair - 1) * HANDSHAKE_TURN_STARTS);
+        assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), pair * HANDSHAKE_BATCH_STARTS);
+        assert_int_equal(https_begun, (pair - 1) * HANDSHAKE_BATCH_STARTS);
         iterate(fixture);
-        assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), pair * HANDSHAKE_TURN_STARTS);
-        assert_int_equal(https_begun, pair * HANDSHAKE_TURN_STARTS);
+        assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), pair * HANDSHAKE_BATCH_STARTS);
+        assert_int_equal(https_begun, pair * HANDSHAKE_BATCH_STARTS);
     }
-    /* A port without waiting handshakes takes no turn, and a closed connection gets none. */
+    /* A port without waiting handshakes takes no batch, and a closed connection gets none. */
     handshake_cancel(&https[HTTPS_COUNT - 1]);
     iterate(fixture);
     iterate(fixture);
@@ -323,7 +323,7 @@ static void test_a_connection_that_stays_in_one_stage_is_closed(void **state)
 {
     struct fixture *fixture = *state;
 
-    queue_sockets(fixture, HANDSHAKE_TURN_STARTS + 1);
+    queue_sockets(fixture, HANDSHAKE_BATCH_STARTS + 1);
     iterate(fixture);
     open_socket(fixture);
     hold_until(fixture, stage_count(fixture, GUEST_SILENT) == 1);

@@ -302,7 +302,7 @@ static void a_blocking_listing_sleeps_and_sees_what_changes_while_it_is_read(voi
                    (unsigned long long)fixture->consensus.index);
     client_send(fixture, &client, request);
     step_until(fixture, !TAILQ_EMPTY(&fixture->server.http->streams_queued));
-    http_chunks_step(TAILQ_FIRST(&fixture->server.http->streams_queued));
+    http_chunks_admit(fixture->server.http);
     assert_int_equal(fixture->server.http->stream_snapshots, 1);
     http_fixture_put_text(fixture, "long/00001/x", "changed");
     expect_chunks(fixture, &client, &body);
@@ -419,12 +419,12 @@ static void a_slow_reader_releases_its_snapshot_and_gets_the_whole_listing(void 
     (void)run_until_stalled(fixture);
     assert_int_equal(fixture->server.http->stream_snapshots, 1);
     stall(fixture);
-    assert_in_range(fixture->server.http->stream_copied_bytes, 1, HTTP_CHUNKS_COPY_BYTES_MAX);
+    assert_in_range(budget_client_bytes(), HTTP_WHOLE_BYTES_MAX, BUDGET_PEER_BYTES_MAX);
     http_fixture_put_text(fixture, "long/00000/x", "is not seen");
     expect_chunks(fixture, &client, &body);
     assert_long_listing(body.data, LONG_COUNT * 4);
     assert_int_equal(client_index(&client), fixture->consensus.index - 1);
-    step_until(fixture, fixture->server.http->stream_copied_bytes == 0);
+    step_until(fixture, budget_client_bytes() == 0);
     client_close(&client);
     buffer_deinit(&body);
 }
@@ -432,17 +432,25 @@ static void a_slow_reader_releases_its_snapshot_and_gets_the_whole_listing(void 
 static void a_stalled_reader_is_closed_if_too_much_remains(void **state)
 {
     struct http_fixture *fixture = *state;
+    struct http_server *http = fixture->server.http;
     struct client client;
 
     put_many(fixture, HUGE_COUNT, HUGE_VALUE_BYTES);
+    stop_ticks(fixture);
+    http->options.limits.write_ms = 3600 * 1000; /* This rules out an eviction. */
     client_open(fixture, &client);
     small_window(&client);
     client_send(fixture, &client, list_request);
     (void)run_until_stalled(fixture);
-    stall(fixture);
-    assert_int_equal(fixture->server.http->stream_copied_bytes, 0);
+    for (int ms = 0; !TAILQ_EMPTY(&http->streams); ms += HTTP_CHUNKS_TICK_MS) {
+        assert_true(ms < 2 * HTTP_CHUNKS_STARVED_MS);
+        http_chunks_tick_all(http);
+        step_until(fixture, http->queued_count == 0);
+        assert_true(budget_client_bytes() < BUDGET_PEER_BYTES_MAX - HTTP_READS_SPARE_BYTES);
+    }
     client_expect_close(fixture, &client);
     client_close(&client);
+    step_until(fixture, budget_client_bytes() == 0);
 }
 
 static void a_client_that_disconnects_during_a_listing_leaks_nothing(void **state)
@@ -638,37 +646,85 @@ static void a_queued_listing_is_authorized_again_after_a_change_of_its_token(voi
     }
 }
 
-/* When a client stops reading, the server copies the rest of its listing into memory, up to a total
- * limit for all clients. At that limit, the server must disconnect the client that uses the most
- * memory. Regression test: it disconnected the next client that needed a copy instead. */
-static void the_largest_copy_is_dropped_at_the_memory_limit(void **state)
+/* Takes as much of the memory of the connection's address as reads may use. */
+static void crowd(struct budget_charge *charge, const struct http_conn *conn)
+{
+    budget_attach(charge, conn->charge.budget);
+    budget_force(charge, BUDGET_PEER_BYTES_MAX - HTTP_READS_SPARE_BYTES - budget_client_bytes());
+}
+
+/* Two clients have stalled, and a third of their address waits. The larger one's memory suffices.
+ */
+static void the_stalled_client_with_the_most_memory_is_closed(void **state)
 {
     struct http_fixture *fixture = *state;
     struct http_server *http = fixture->server.http;
-    struct client hoarder, client;
+    struct client large, small, reader;
+    struct budget_charge others = {0};
     struct buffer body = {0};
 
     put_many(fixture, LONG_COUNT * 4, LONG_VALUE_BYTES);
-    request_and_stop(fixture, &hoarder, "127.0.0.2");
-    (void)run_until_stalled(fixture);
+    stop_ticks(fixture);
+    http->options.limits.write_ms = 3600 * 1000;
+    request_and_stop(fixture, &large, "127.0.0.2");
+    struct http_conn *conns[2] = {run_until_stalled(fixture)};
+
     stall(fixture);
-    const uint64_t others =
-        HTTP_CHUNKS_COPIES_BYTES_MAX - http->stream_copied_bytes - HTTP_CHUNK_BYTES;
-    request_and_stop(fixture, &client, "127.0.0.3");
-    struct http_chunks *chunks = run_until_stalled(fixture)->private.chunks;
-    http->stream_copied_bytes += others;
-    chunks->copies = true;
-    http_scheduler_start(http);
-    /* Wait for the server to disconnect `hoarder` before reading from that client. Reading earlier
-     * might let it receive its whole listing. */
-    step_until(fixture, http->conn_count == 1);
-    client_expect_close(fixture, &hoarder);
-    expect_chunks(fixture, &client, &body);
-    assert_long_listing(body.data, LONG_COUNT * 4);
-    http->stream_copied_bytes -= others;
-    client_close(&hoarder);
-    client_close(&client);
+    request_and_stop(fixture, &small, "127.0.0.2");
+    step_until(fixture, http->conn_count == 2);
+    conns[1] = run_until_stalled(fixture);
+    crowd(&others, conns[0]);
+    request_and_stop(fixture, &reader, "127.0.0.2");
+    step_until(fixture, conns[0]->unread.since_ms > 0 && conns[1]->unread.since_ms > 0);
+    assert_int_equal(http->conn_count, 3);
+    /* The stall is made to look long. The kernel may still take a few bytes, which ends it. */
+    http->options.limits.write_ms = (uint32_t)(uv_now(&fixture->loop) / 2);
+    while (http->conn_count == 3) {
+        for (struct http_conn *conn = http->conns; conn != NULL; conn = conn->next) {
+            conn->unread.since_ms = 1;
+        }
+        loop_step(fixture);
+    }
+    http->options.limits.write_ms = UINT32_MAX;
+    client_expect_close(fixture, &large);
+    budget_release(&others);
+    for (size_t i = 0; i < 2; i++) {
+        buffer_clear(&body);
+        expect_chunks(fixture, i == 0 ? &reader : &small, &body);
+        assert_long_listing(body.data, LONG_COUNT * 4);
+    }
+    client_close(&large);
+    client_close(&small);
+    client_close(&reader);
     buffer_deinit(&body);
+}
+
+static void a_wait_for_memory_or_for_a_snapshot_has_a_deadline(void **state)
+{
+    struct http_fixture *fixture = *state;
+    struct http_server *http = fixture->server.http;
+
+    put_many(fixture, LONG_COUNT, LONG_VALUE_BYTES);
+    http->options.limits.write_ms = 100;
+    for (size_t snapshots = 0; snapshots <= HTTP_CHUNKS_SNAPSHOTS_MAX;
+         snapshots += HTTP_CHUNKS_SNAPSHOTS_MAX) {
+        struct budget_charge others = {0};
+        struct client client;
+
+        client_open(fixture, &client);
+        step_until(fixture, http->conn_count == 1);
+        if (snapshots == 0) {
+            crowd(&others, http->conns);
+        }
+        http->stream_snapshots += snapshots;
+        client_send(fixture, &client, list_request);
+        client_expect(fixture, &client, "too many large responses are in progress", 1);
+        assert_int_equal(count_text(&client, "HTTP/1.1 500"), 1);
+        http->stream_snapshots -= snapshots;
+        budget_release(&others);
+        client_close(&client);
+        step_until(fixture, http->conn_count == 0);
+    }
 }
 
 /* Many clients request a listing at once. The server limits its work on listings per event loop
@@ -767,7 +823,8 @@ int main(int argc, char **argv)
         TEST(a_stalled_reader_yields_its_snapshot_to_a_waiting_listing),
         TEST(a_client_with_many_listings_keeps_no_other_waiting),
         TEST(a_queued_listing_is_authorized_again_after_a_change_of_its_token),
-        TEST(the_largest_copy_is_dropped_at_the_memory_limit),
+        TEST(the_stalled_client_with_the_most_memory_is_closed),
+        TEST(a_wait_for_memory_or_for_a_snapshot_has_a_deadline),
         TEST(concurrent_listings_start_over_several_loop_iterations),
         TEST(only_listings_rest_after_a_long_step),
         TEST(a_server_may_stop_during_listings),

@@ -690,13 +690,13 @@ static void a_slow_gzip_reader_releases_its_snapshot_and_gets_the_whole_listing(
         http_chunks_tick(TAILQ_FIRST(&http->streams));
     }
     step_until(fixture, http->stream_snapshots == 0);
-    assert_in_range(http->stream_copied_bytes, 1, HTTP_CHUNKS_COPY_BYTES_MAX);
+    assert_in_range(budget_client_bytes(), HTTP_WHOLE_BYTES_MAX, BUDGET_PEER_BYTES_MAX);
     assert_true(chunks->packed.size <= HTTP_COPY_BYTES_MAX + 2 * HTTP_GZIP_CHUNK_BYTES);
     http_fixture_put(fixture, "long/00000/x", "is not seen", 11);
     expect_response(fixture, &client, false, &packed);
     assert_true(packed.gzip);
     assert_true(slice_equal(buffer_slice(&plain.body), buffer_slice(&packed.body)));
-    step_until(fixture, http->stream_copied_bytes == 0);
+    step_until(fixture, budget_client_bytes() == 0);
     assert_int_equal(http->gzip.count, 0);
     client_close(&client);
     http_response_deinit(&plain);

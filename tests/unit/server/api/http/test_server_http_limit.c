@@ -167,10 +167,103 @@ static void unauthorized_requests_do_not_count_against_the_limit(void **state)
     fixture->config.acl.enabled = false;
 }
 
+/* The decisions that each limit made by itself, before there was a classifier. A row's facts are in
+ * the order of struct request_facts, without claims_fence. '.' stands for both values. */
+static void every_combination_of_facts_keeps_its_decisions(void **state)
+{
+    static const struct {
+        const char *facts;
+        bool anonymous, patronis, reads_first, lists_first;
+    } rows[] = {
+        /* agent, for client, token, may write, claims, own keys, blocks */
+        {"0.0.0..", true, false, false, false},  {"11000..", true, false, false, false},
+        {"100.0..", false, false, false, false}, {"11010..", false, false, false, false},
+        {"..1.0..", false, false, false, false},
+
+        {"0.0.10.", true, true, false, false},   {"110010.", true, true, false, false},
+        {"100.10.", false, true, false, false},  {"110110.", false, true, false, false},
+        {"..1.10.", false, true, false, false},
+
+        {"0.0.111", true, true, false, false},   {"1100111", true, true, false, false},
+        {"100.111", false, true, false, false},  {"1101111", false, true, false, false},
+
+        {"0.0.110", true, true, true, false},    {"1100110", true, true, true, false},
+        {"100.110", false, true, true, false},   {"1101110", false, true, true, false},
+        {"..1.11.", false, true, true, true},
+    };
+    enum { FACTS = 7 };
+
+    (void)state;
+    for (unsigned bits = 0; bits < 2U << FACTS; bits++) {
+        const struct request_facts facts = {.from_agent = bits & 1,
+                                            .for_client = bits & 2,
+                                            .has_token = bits & 4,
+                                            .may_write = bits & 8,
+                                            .claims_patroni = bits & 16,
+                                            .reads_own_keys = bits & 32,
+                                            .blocks = bits & 64,
+                                            .claims_fence = bits & 128};
+        const struct class_limits *row = &class_limits[request_classify(&facts)];
+        unsigned matches = 0;
+
+        for (size_t i = 0; i < ARRAY_COUNT(rows); i++) {
+            unsigned at = 0;
+
+            while (at < FACTS && rows[i].facts[at] != "10"[bits >> at & 1]) {
+                at++;
+            }
+            if (at == FACTS) {
+                matches++;
+                assert_int_equal(row->anonymous, rows[i].anonymous);
+                assert_int_equal(row->spare_conns, rows[i].patronis ? 64 : 0);
+                assert_int_equal(row->own_quotas, rows[i].patronis);
+                assert_int_equal(row->waits, !rows[i].patronis);
+                assert_int_equal(row->reads_first, rows[i].reads_first);
+                assert_int_equal(row->lists_first, rows[i].lists_first);
+            }
+        }
+        assert_int_equal(matches, 1);
+    }
+}
+
+static void the_manual_shows_the_limits_of_each_class(void **state)
+{
+    static const char *const names[CLASS_COUNT] = {
+        "Anonymous", "Authenticated", "Claimed, anonymous", "Claimed", "Plausible, anonymous",
+        "Plausible", "Patroni"};
+    static char page[128 * 1024];
+    FILE *file = fopen(LIMITS_PAGE, "r");
+    struct buffer table = {0};
+
+    (void)state;
+    assert_non_null(file);
+    assert_in_range(fread(page, 1, sizeof(page), file), 1, sizeof(page) - 1);
+    assert_int_equal(fclose(file), 0);
+    buffer_append_text(&table,
+                       "| Class | Memory | Spare connections | Rates and writes | If a response "
+                       "does not fit | Reads | Long listings |\n|---|---|--:|---|---|---|---|\n");
+    for (size_t i = 0; i < CLASS_COUNT; i++) {
+        const struct class_limits *row = &class_limits[i];
+
+        buffer_printf(
+            &table, "| %s | %s | %u | %s | %s | %s | %s |\n", names[i],
+            row->anonymous ? "Half" : "All", row->spare_conns,
+            row->own_quotas ? "Patroni's" : "Common", row->waits ? "Waits" : "Uses the rest",
+            row->reads_first ? "First" : "In turn", row->lists_first ? "First" : "In turn");
+    }
+    buffer_append(&table, "\n", 2);
+    if (strstr(page, table.data) == NULL) {
+        fail_msg("%s lacks this table:\n%s", LIMITS_PAGE, table.data);
+    }
+    buffer_deinit(&table);
+}
+
 int main(int argc, char **argv)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(every_combination_of_facts_keeps_its_decisions),
+        cmocka_unit_test(the_manual_shows_the_limits_of_each_class),
         TEST(nothing_is_limited_by_default),
         TEST(reads_and_writes_are_limited_each_by_its_own_rate),
         TEST(permissive_mode_refuses_nothing),

@@ -151,7 +151,7 @@ static void woken_queries_share_one_read_despite_other_writes(void **state)
     }
     assert_int_equal(listing.reads, 1);
     expect_all(fixture, clients, CROWD, "<new>");
-    step_until(fixture, fixture->server.http->sharing.bytes == 0);
+    step_until(fixture, fixture->server.http->sharing.by_key.count == 0);
 }
 
 static void an_unknown_parameter_disables_sharing(void **state)
@@ -247,9 +247,8 @@ static void queries_are_served_singly_at_the_limit_on_memory(void **state)
 {
     enum { PAIRS = 5 };
     struct http_fixture *fixture = *state;
-    const struct http_sharing *sharing = &fixture->server.http->sharing;
     struct client pairs[PAIRS][2];
-    unsigned singly = 0;
+    size_t others = 0;
 
     /* One client of each pair never reads, so its response stays in memory. */
     listing.padding = 7 * MIB;
@@ -257,27 +256,29 @@ static void queries_are_served_singly_at_the_limit_on_memory(void **state)
         char target[32];
 
         (void)snprintf(target, sizeof(target), "test/%d?index=1", i);
+        budget_pool_set(BUDGET_SHARED, &others,
+                        i < PAIRS - 1 ? 0 : BUDGET_SHARED_BYTES_MAX - 4 * MIB);
         listing.stalls = true;
         query_all(fixture, pairs[i], 2, target);
         listing.stalls = false;
         client_expect(fixture, &pairs[i][0], "<old>", 1);
         assert_in_range(pairs[i][0].size, listing.padding, listing.padding + 4096);
-        assert_in_range(sharing->bytes, listing.padding, HTTP_SHARED_TOTAL_BYTES_MAX);
+        assert_false(budget_pool_is_full(BUDGET_SHARED, 0));
         struct http_conn *stalled = fixture->server.http->conns;
 
         step_until(fixture, stalled->state == HTTP_CONN_WRITE);
-        singly +=
-            stalled->private.chunks != NULL; /* A long listing is streamed unless it is shared. */
+        /* A long listing is streamed unless it is shared. */
+        assert_int_equal(stalled->private.chunks != NULL, i == PAIRS - 1);
         for (; stalled != NULL; stalled = stalled->next) {
             http_conn_set_deadline(stalled, UINT64_MAX);
         }
     }
-    assert_in_range(singly, 1, PAIRS - 1);
+    budget_pool_set(BUDGET_SHARED, &others, 0);
     for (int i = 0; i < PAIRS; i++) {
         client_close(&pairs[i][0]);
         client_close(&pairs[i][1]);
     }
-    step_until(fixture, sharing->bytes == 0);
+    step_until(fixture, budget_client_bytes() == 0);
 }
 
 /* Sends a query as if an agent that has the body `base_id` had relayed it, and changes the key.

@@ -493,7 +493,7 @@ static void all_waiters_get_the_whole_new_listing(void **state)
         json_decref(list);
         client_close(&clients[i]);
     }
-    step_until(fixture, fixture->server.http->sharing.bytes == 0);
+    step_until(fixture, fixture->server.http->sharing.by_key.count == 0);
     buffer_deinit(&body);
 }
 
@@ -585,7 +585,7 @@ static void a_stalled_client_holds_one_chunk_and_no_snapshot(void **state)
         http_chunks_tick(conn->private.chunks);
     }
     step_until(fixture, fixture->server.http->stream_snapshots == 0);
-    assert_in_range(fixture->server.http->stream_copied_bytes, 1, HTTP_CHUNKS_COPY_BYTES_MAX);
+    assert_in_range(budget_client_bytes(), HTTP_WHOLE_BYTES_MAX, BUDGET_PEER_BYTES_MAX);
 
     /* A client that reads only a byte at a time must not extend its write timeout. When that
      * timeout expires, the server closes the connection and frees its in-memory copy of the
@@ -601,7 +601,7 @@ static void a_stalled_client_holds_one_chunk_and_no_snapshot(void **state)
     assert_true(deadline_ms <= uv_now(&fixture->loop) + HTTP_WRITE_TIMEOUT_MS);
     http_conn_set_deadline(conn, 1);
     step_until(fixture, fixture->server.http->conns == NULL);
-    assert_int_equal(fixture->server.http->stream_copied_bytes, 0);
+    assert_int_equal(budget_client_bytes(), 0);
     client_close(&client);
 }
 

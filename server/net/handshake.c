@@ -24,7 +24,7 @@ void handshake_cancel(struct handshake *handshake)
     }
 }
 
-/* Returns the next port in batch that has waiting handshakes, or HANDSHAKE_PORTS if none has. */
+/* Returns the next port in rotation that has waiting handshakes, or HANDSHAKE_PORTS if none has. */
 static size_t queue_next_port(const struct handshake_queue *queue)
 {
     for (size_t i = 0; i < HANDSHAKE_PORTS; i++) {

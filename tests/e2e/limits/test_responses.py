@@ -19,7 +19,8 @@ from harness.topics import floods, wire
 from harness.topics.watchers import PATRONI_HEADERS, wait_idle
 
 MIB = 1 << 20
-LIMITS = {"limits": {"kv_max_value_size": 8 * MIB}}
+# On a busy machine, the clients begin to read late, and must not be closed as stalled until then.
+LIMITS = {"limits": {"kv_max_value_size": 8 * MIB}, "http_config": {"write_timeout": "10m"}}
 
 
 @pytest.fixture(name="site")

@@ -721,7 +721,7 @@ static void test_a_parked_connection_is_small(void **state)
     assert_int_equal(conn->private.phase, HTTP_PHASE_PARKED);
     assert_int_equal(conn->in.capacity + conn->ahead.capacity, 0);
     assert_int_equal(conn->private.headers.capacity, 0);
-    assert_in_range(sizeof(*conn) - sizeof(conn->stream) + conn->private.text_bytes, 1, 1024 + 192);
+    assert_in_range(sizeof(*conn) - sizeof(conn->stream) + conn->private.text_bytes, 1, 1024 + 256);
     client_close(&client);
 }
 

@@ -87,6 +87,18 @@ static int listing_setup(void **state)
     return rc;
 }
 
+/* Returns true if no work is queued, apart from the steps of long listings. */
+static bool only_listings_run(const struct http_server *http)
+{
+    for (enum http_work work = 0; work < HTTP_WORK_CLASSES; work++) {
+        if (work != HTTP_WORK_FIRST_CHUNK && work != HTTP_WORK_CHUNK &&
+            !TAILQ_EMPTY(&http->queues[work])) {
+            return false;
+        }
+    }
+    return true;
+}
+
 /* Sends a query, and returns the server's connection once it has done all that it can for it. */
 static struct http_conn *query_from(struct http_fixture *fixture, struct client *client,
                                     const char *from, const char *target, const char *headers)
@@ -99,7 +111,7 @@ static struct http_conn *query_from(struct http_fixture *fixture, struct client 
     client_open_from(fixture, client, from);
     step_until(fixture, http->conns != NULL && http->conns->private.route == NULL);
     client_send(fixture, client, request);
-    step_until(fixture, http->conns->private.route != NULL && http->queued_count == 0 &&
+    step_until(fixture, http->conns->private.route != NULL && only_listings_run(http) &&
                             http_chunks_next(fixture->server.http) == NULL);
     return http->conns;
 }

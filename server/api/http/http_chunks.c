@@ -71,9 +71,7 @@ static void chunks_close_snapshot(struct http_chunks *chunks)
         http->call_snapshots -= chunks->request->conn->call != NULL;
         http->stream_snapshots--;
         chunks_client(chunks)->stream_snapshots--;
-        if (!TAILQ_EMPTY(&http->streams_queued)) {
-            http_scheduler_start(http);
-        }
+        http_scheduler_start(http);
     }
 }
 
@@ -86,8 +84,6 @@ static void chunks_free(struct http_chunks *chunks)
     TAILQ_REMOVE(chunks->state == HTTP_CHUNKS_QUEUED ? &http->streams_queued : &http->streams,
                  chunks, entry);
     budget_release(&chunks->charge);
-    http_chunk_deinit(&chunks->chunk);
-    http_chunk_deinit(&chunks->scout);
     buffer_deinit(&chunks->body);
     buffer_deinit(&chunks->packed);
     http_gzip_free(&http->gzip, chunks->gzip);

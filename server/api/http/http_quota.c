@@ -399,12 +399,11 @@ static bool limit_spares(const struct http_request *request)
 bool http_limit_check(struct http_request *request)
 {
     struct http_server *http = request->conn->http;
+    struct http_buckets *buckets = &http->buckets[http_has_own_quotas(request)];
 
     if (http_is_local(request->path)) {
         return true;
     }
-    struct http_buckets *buckets = &request->conn->http->buckets[http_has_own_quotas(request)];
-
     /* Forwarded requests are exempt, because the client agent has already counted them, and
      * applied its own limits.rpc_rate. */
     if (request->conn->agent == NULL && slice_starts_with(request->path, SLICE_LITERAL("/v1/"))) {

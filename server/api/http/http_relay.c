@@ -117,19 +117,6 @@ static bool relay_accepts(void *context, struct slice start)
     return false;
 }
 
-static void relay_reply_rebuilt(struct http_request *request);
-
-void http_relay_retry(struct http_conn *conn)
-{
-    struct http_relay *relay = conn->private.relay;
-
-    if (relay->partial) {
-        http_request_continue(&conn->request, relay->head.capacity, relay_reply_rebuilt);
-    } else {
-        upstream_resume(relay->exchange);
-    }
-}
-
 /* --- the response --- */
 
 static void relay_finish(struct http_conn *conn)
@@ -321,6 +308,17 @@ static void relay_reply_rebuilt(struct http_request *request)
         http_room_wait(request);
     }
     http_body_unref(body);
+}
+
+void http_relay_retry(struct http_conn *conn)
+{
+    struct http_relay *relay = conn->private.relay;
+
+    if (relay->partial) {
+        http_request_continue(&conn->request, relay->head.capacity, relay_reply_rebuilt);
+    } else {
+        upstream_resume(relay->exchange);
+    }
 }
 
 static void relay_on_end(void *context, const char *problem)

@@ -246,7 +246,7 @@ static void clients_that_disconnect_or_stall_hold_up_no_other(void **state)
     query_all(*state, others, 2, "test/a?index=1");
     http_conn_close(waiter);
     http_conn_close(reader);
-    step_until(*state, ((struct http_fixture *)*state)->server.http->queued_count == 0);
+    step_until(*state, only_listings_run(((struct http_fixture *)*state)->server.http));
     listing.stalls = false;
     expect_all(*state, others, 2, "<old>");
     assert_int_equal(listing.reads, 1);

@@ -1,5 +1,6 @@
 """Finds the programs to benchmark, describes the machine that they run on, and publishes the
 results."""
+import functools
 import json
 import os
 import platform
@@ -53,15 +54,26 @@ def binaries(options):
     return found
 
 
+@functools.cache
+def consul_is_before(program, *version):
+    """Returns true if the program is Consul, and older than the (major, minor) version."""
+    found = re.match(r"(\d+)\.(\d+)", first_line([program, "version"], "Consul v"))
+    return not is_proconsul(program) and tuple(map(int, found.groups())) < version
+
+
+def has_fast_log_store(program):
+    return not is_proconsul(program) and not consul_is_before(program, 1, 15)
+
+
 def use_fast_log_store(agent):
     """Gives a server of Consul the log store `wal`, with which it writes faster. Do not use it if
     the server will be killed and started again: 1.16.4 once could not open its `wal` after that."""
-    if agent.is_server and not is_proconsul(agent.binary):
+    if agent.is_server and has_fast_log_store(agent.binary):
         agent.extra["raft_logstore"] = {"backend": "wal"}
 
 
 def print_log_store(programs):
-    if not all(map(is_proconsul, programs)):
+    if any(map(has_fast_log_store, programs)):
         print("%s: %s\n" % LOG_STORE)
 
 
@@ -148,7 +160,7 @@ def facts(options, found):
         ),
         ("versions", "; ".join(versions(found) + tools)),
     ]
-    if "consul" in found:
+    if any(map(has_fast_log_store, found.values())):
         known.append(LOG_STORE)
     if "seconds" in options:
         known.append(

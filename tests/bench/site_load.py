@@ -2,6 +2,8 @@
 
 Patroni itself does not run. Its requests are replayed as Patroni 4 sends them with its default
 timing. A cluster is *busy* if its WAL positions change in every loop, and otherwise *idle*."""
+import base64
+import collections
 import contextlib
 import http.client
 import json
@@ -12,6 +14,7 @@ import selectors
 import socket
 import threading
 import time
+import urllib.parse
 import zlib
 
 import loads
@@ -26,6 +29,7 @@ START_BATCH = 5
 LOOP_WAIT_S = 10
 CHECK_INTERVAL = "2s"  # as in the generated settings for Patroni
 LOOKUP_INTERVAL_S = 2  # PgBouncer's dns_max_ttl
+FENCE_WATCH_S, FENCE_STATUS_S, FENCE_REFRESH_S = 4, 10, 60  # as in server/fence
 POSTGRES_PORT, API_PORT = 5432, 18008  # of the first cluster on a host
 
 
@@ -134,6 +138,44 @@ class SimulatedMember:
         return b"HTTP/1.0 200 OK\r\n\r\n" + json.dumps(body).encode()
 
 
+class SimulatedFence:
+    """Replays the requests of the fence beside `member`. Each kind has its own connection."""
+
+    def __init__(self, member):
+        self.member, self.index = member, 0
+        self.headers = member.headers | {"User-Agent": "Patroni/fence"}
+        self.prefix = "service/" + member.scope
+        self.connections = collections.defaultdict(
+            lambda: http.client.HTTPConnection(member.agent.address, HTTP_PORT, timeout=60)
+        )
+
+    def call(self, kind, path, body=None):
+        """Returns the response's index."""
+        connection = self.connections[kind]
+        connection.request("PUT" if body else "GET", path, body, self.headers)
+        response = connection.getresponse()
+        text = response.read()
+        if response.status != 200:
+            raise loads.LoadError("a fence's %s: %d %r" % (kind, response.status, text[:200]))
+        return int(response.getheader("X-Consul-Index", 0))
+
+    def watch(self):
+        wait = "&index=%d&wait=%ds" % (self.index, FENCE_WATCH_S)
+        self.index = self.call("watch", self.member.keys + "?recurse&consistent" + wait)
+
+    def ask_permission(self):
+        query = {"limit": 1, "filter": 'LeaderKey == "%s/leader"' % self.prefix}
+        query["after"] = self.prefix
+        self.call("status", "/v1/operator/patroni?" + urllib.parse.urlencode(query))
+
+    def refresh_record(self):
+        record = {"member": self.member.agent.name, "tenure": 1, "stamp": int(time.time() * 1000)}
+        record |= {"delay_ms": 19000, "early": True, "listed": self.member.replicas, "silent": []}
+        value = base64.b64encode(json.dumps(record).encode()).decode()
+        operation = {"Verb": "set", "Key": self.prefix + "/fence", "Value": value}
+        self.call("record", "/v1/txn", json.dumps([{"KV": operation}]))
+
+
 class SiteLoad:
     """A site with TLS and ACLs, of which a `with` block starts only the servers. It can grow to
     `agents` client agents and `clusters` Patroni clusters.
@@ -216,11 +258,12 @@ class SiteLoad:
                     connection.recv(4096)
                     connection.sendall(key.data.api_response())
 
-    def repeat(self, work, interval_s):
-        """Calls `work` once per interval in a new thread. The phase is random, as between hosts."""
+    def repeat(self, work, interval_s, phase_s=0):
+        """Calls `work` once per interval in a new thread. As between hosts, the first call comes at
+        a random time within `phase_s`, or else within the interval."""
 
         def loop():
-            due = time.monotonic() + random.uniform(0, interval_s)
+            due = time.monotonic() + random.uniform(0, phase_s or interval_s)
             while not self.over.wait(due - time.monotonic()):
                 due = time.monotonic() + interval_s
                 try:
@@ -264,6 +307,16 @@ class SiteLoad:
             errors = (loads.LoadError, OSError)
             wait_for("the names", lambda: look_up(agent, scope) is None, errors=errors)
             self.repeat(lambda agent=agent, scope=scope: look_up(agent, scope), LOOKUP_INTERVAL_S)
+
+    def start_fences(self):
+        """Gives each member a fence. The load is steady after FENCE_WATCH_S."""
+        for member in self.members:
+            fence = SimulatedFence(member)
+            self.repeat(fence.watch, 0, FENCE_WATCH_S)
+            if member.primary:
+                fence.refresh_record()
+                self.repeat(fence.refresh_record, FENCE_REFRESH_S)
+                self.repeat(fence.ask_permission, FENCE_STATUS_S)
 
     def healthy(self):
         checks = self.site.servers[0].get_json("/v1/health/state/passing?stale")

@@ -182,8 +182,9 @@ def test_a_missing_consul_is_reported_before_anything_starts(tmp_path):
     "command, row",
     [
         (
-            "site --product=proconsul --agents=4 --clusters=1 --rounds=1 --seconds=1 --warm-up=0",
-            "idle: wake-ups of the five servers",
+            "site --product=proconsul --agents=4 --clusters=1 --rounds=1 --seconds=1 --warm-up=0"
+            " --fences",
+            "idle, with fences: wake-ups",
         ),
         ("longest-step --nodes=10 --connections=1 --seconds=0", "| Gossip |"),
     ],
@@ -229,15 +230,22 @@ def test_the_wide_benchmark_summarizes_medians_and_ignores_an_earlier_release():
             walls = {"consul": 20, "etcd": 10, "old": 1, "new": own}
             table.add(name, wide_report.Row(walls, {}, None))
     table.add("alone", wide_report.Row({"old": 1, "new": 99}, {}, 1))
-    *totals, worst, second = table.summary()
+    for name, floor in ("near_floor", 8), ("far_from_floor", 7):
+        table.add(name, wide_report.Row({"etcd": 11, "new": 10}, {}, floor))
+    *totals, worst, second, third = table.summary()
     assert totals == [
-        "rows with a peer: 3",
+        "rows with a peer: 5",
         "slower than the best peer: 1",
-        "above 0.5: 2",
-        "median ratio: 1.00",
+        "above 0.5: 4",
+        "of those, also above 1.3 times their floor: 3",
+        "median ratio: 0.91",
     ]
     assert worst.startswith("slow ") and worst.split()[-2:] == ["3.00!", "30.00"]
     assert second.startswith("even ") and "1.00*" in second
+    assert third.startswith("far_from_floor ")
+    # The runs of the row `slow` differ by more than its median differs from the earlier release's.
+    count, worse = table.regressions()
+    assert count.endswith(": 1") and worse.startswith("even ")
 
 
 class IdleProduct:

@@ -67,8 +67,9 @@ class Bench:
     def wants(self, name):
         return re.search(self.options.rows, name)
 
-    def show(self, name, walls, cpus=None, floor=None):
-        """Reports figures of the form {product: ms}."""
+    def show(self, name, walls, cpus=None, floor=None, response=None):
+        """Reports figures of the form {product: ms}. `response` is the last product's."""
+        floor = floor and wide_floors.measure(floor, self.products[-1], response)
         walls, cpus = (
             {product.program: value for product, value in figures.items()}
             for figures in (walls, cpus or {})
@@ -126,7 +127,7 @@ class Bench:
                 {product: statistics.median(values) for product, values in figures.items()}
                 for figures in (walls, cpus)
             ]
-            self.show(name, *medians, floor and wide_floors.measure(floor, product, response))
+            self.show(name, *medians, floor, response)
 
     def calls(self, name, work, is_right, target="leader", **options):
         """A row whose work(client) and is_right(client, response) use one connection."""

@@ -8,7 +8,7 @@ import zlib
 
 GZIP = "Accept-Encoding: gzip\r\n"
 TIMEOUT_S = 60
-TXN_OPERATIONS = 120  # Consul and etcd accept 128.
+TXN_OPERATIONS = 64  # Consul 1.8 accepts no more.
 
 
 def connect(address, tls=None, session=None):

@@ -6,6 +6,7 @@ The round trips between the agents, and the syncs that Consul's API needs, are a
 import collections
 import contextlib
 import gzip
+import hashlib
 import multiprocessing
 import os
 import socket
@@ -24,6 +25,11 @@ Floor = collections.namedtuple(
 )
 SAMPLES, SAMPLING_S = 50, 0.05
 LOOPBACK = ("127.0.0.1", 0)
+
+
+def restart(hops=1, syncs=0, **more):
+    """A process starts, reaches another one, and responds on a new connection."""
+    return Floor("command", hops=hops, syncs=syncs, **more)
 
 
 def writes(count=1, hops=0, **more):
@@ -81,13 +87,13 @@ def stream_responder(response, request_size=0, tls=None):
     return responder(listener, respond_on_streams, response, request_size, tls)
 
 
-def http_responder(product, body, sent=0, headers=""):
+def http_responder(product, body, sent=0, headers="", tickets=0):
     tls = None
     if product.secure:
         files = product.authority.files("server")
         tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=files["ca_file"])
         tls.load_cert_chain(files["cert_file"], files["key_file"])
-        tls.verify_mode, tls.num_tickets = ssl.CERT_REQUIRED, 0
+        tls.verify_mode, tls.num_tickets = ssl.CERT_REQUIRED, tickets
     head = f"HTTP/1.1 200 OK\r\nContent-Length: {len(body)}\r\n{headers}\r\n"
     return stream_responder(head.encode() + body, sent, tls)
 
@@ -106,12 +112,15 @@ def http_gzip(product, response, sent):
     return http(product, gzip.compress(response, 1), sent, "Content-Encoding: gzip\r\n")
 
 
-def http_new_connection(product, response, _sent):
+def http_new_connection(product, response, sent, resumes=False):
     def work():
-        with ConsulClient(address, product.tls) as client:
-            client("GET", "/")
+        with ConsulClient(address, product.tls, session) as client:
+            client("GET", "/", body)
+            return client.sock.session if resumes else None
 
-    with http_responder(product, response) as address:
+    body, session = bytes(sent), None
+    with http_responder(product, response, sent, tickets=int(resumes)) as address:
+        session = work()
         return median_ms(work)
 
 
@@ -150,14 +159,22 @@ def command(product, response, sent):
     return median_ms(run_true) + http_new_connection(product, response, sent)
 
 
+def checksum(_product, _response, sent):
+    """A command computes the SHA-256 that Consul's snapshots have."""
+    data = bytes(sent)
+    return median_ms(run_true) + median_ms(lambda: hashlib.sha256(data))
+
+
 CLIENTS = {
     "http": http,
     "gzip": http_gzip,
     "connection": http_new_connection,
+    "resumption": lambda *row: http_new_connection(*row, resumes=True),
     "udp": udp,
     "tcp": tcp_new_connection,
     "process": lambda *_: median_ms(run_true),
     "command": command,
+    "checksum": checksum,
 }
 
 

@@ -3,7 +3,12 @@ import time
 
 import machine
 from wide_bench import Job, Timed, now, serial
+from wide_floors import Floor, restart, writes
 from wide_site import SMALL, until
+
+
+# An election needs a round trip and a sync for the votes, and the same for the first write.
+SITE_START = restart(hops=2, syncs=2)
 
 
 def wait_agent(product, interval=0.003):
@@ -57,6 +62,8 @@ def transfer_job(product):
             machine.progress(f"{product.program}: a transfer has ended with the same leader")
         return Timed(seconds, former)
 
+    if not product.etcd and machine.consul_is_before(product.program, 1, 15):
+        return None
     return Job(work, lambda former: product.leader is not former)
 
 
@@ -98,12 +105,14 @@ def restarts(bench, suffix=""):
         lambda one: Job(lambda: start_one(one), lambda name: one.read(name) == SMALL),
         rounds=2,
         before=lambda product: kill(product, everyone=False),
+        floor=restart(),
     )
     bench.row(
         "site_restart" + suffix,
         lambda one: Job(lambda: start_all(one), lambda value: value == SMALL),
         rounds=1,
         before=lambda product: kill(product, everyone=True),
+        floor=SITE_START,
     )
     for product in bench.products:
         product.find_leader()
@@ -113,7 +122,8 @@ def restarts(bench, suffix=""):
 
 def measure(bench):
     if bench.wants("site_start"):
-        bench.show("site_start", {product: product.start_ms for product in bench.products})
+        walls = {product: product.start_ms for product in bench.products}
+        bench.show("site_start", walls, floor=SITE_START)
     bench.calls(
         "reload",
         lambda client: client("PUT", "/agent/reload"),
@@ -121,12 +131,16 @@ def measure(bench):
         "agent",
         etcd=False,
         most=5,
+        floor=Floor(),
     )
     options = {"etcd": False, "most": 1}
-    bench.row("agent_restart", agent_start_job, rounds=3, before=kill_agent, **options)
-    bench.row("agent_stop", agent_stop_job, rounds=1, **options)
+    bench.row(
+        "agent_restart", agent_start_job, rounds=3, before=kill_agent, floor=restart(), **options
+    )
+    bench.row("agent_stop", agent_stop_job, rounds=1, floor=Floor(hops=1), **options)
     for product in bench.products:
         if not product.agent.alive():
             agent_start_job(product).work()
-    bench.row("leader_transfer", transfer_job, rounds=3, before=rest)
+    floor = writes(2, hops=1, client="connection")
+    bench.row("leader_transfer", transfer_job, rounds=3, before=rest, floor=floor)
     restarts(bench)

@@ -7,7 +7,8 @@ from report import format_number
 
 # `walls` and `cpus` map programs to ms. `floor` is in ms, or None.
 Row = collections.namedtuple("Row", "walls cpus floor")
-GOAL = 0.5
+GOAL = 0.5  # of the best peer's time
+NEAR_FLOOR = 1.3  # A row that takes at most this multiple of its floor has little left to gain.
 
 
 def median_of(figures):
@@ -29,6 +30,9 @@ class Report:
         own = figures.get(self.programs[-1])
         theirs = [figures[program] for program in others if program in figures]
         return own / min(theirs) if own and theirs else None
+
+    def _is_near_floor(self, row):
+        return row.floor is not None and row.walls[self.programs[-1]] <= NEAR_FLOOR * row.floor
 
     def header(self):
         names = "".join(f" |{os.path.basename(program)[-16:]:>16}" for program in self.programs)
@@ -75,11 +79,35 @@ class Report:
         ratios = {name: ratio for name, ratio in ratios.items() if ratio is not None}
         if not ratios:
             return []
-        missed = sorted((name for name in ratios if ratios[name] > GOAL), key=ratios.get)
+        above = sorted((name for name in ratios if ratios[name] > GOAL), key=ratios.get)
+        missed = [name for name in above if not self._is_near_floor(rows[name])]
         return [
             f"rows with a peer: {len(ratios)}",
             f"slower than the best peer: {sum(ratio > 1 for ratio in ratios.values())}",
-            f"above {GOAL}: {len(missed)}",
+            f"above {GOAL}: {len(above)}",
+            f"of those, also above {NEAR_FLOOR} times their floor: {len(missed)}",
             f"median ratio: {statistics.median(ratios.values()):.2f}",
             *(self.line(name, rows[name]) for name in reversed(missed)),
         ]
+
+    def regressions(self):
+        """Returns lines about the rows whose median wall time exceeds an earlier release's by more
+        than the spread, which is the greater range of either program's runs."""
+
+        def is_worse(runs, earlier):
+            own, theirs = (
+                [row.walls[program] for row in runs if program in row.walls]
+                for program in (self.programs[-1], earlier)
+            )
+            if min(len(own), len(theirs)) < 2:
+                return False
+            spread = max(max(walls) - min(walls) for walls in (own, theirs))
+            return statistics.median(own) - statistics.median(theirs) > spread
+
+        worse = [
+            self.line(name, row)
+            for name, row in self.medians().items()
+            if not name.startswith("floor_")
+            and any(is_worse(self.runs[name], earlier) for earlier in self.earlier)
+        ]
+        return [f"worse than an earlier release by more than their spread: {len(worse)}", *worse]

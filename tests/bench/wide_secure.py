@@ -42,7 +42,7 @@ def requests(bench, tokens):
     bench.row("tls_put", put_job, floor=writes())
     get_row("tls_get_500kib_on_agent", "app/large", large, "agent", Floor(hops=1))
     bench.row("tls_new_connection", new_connection_job, floor=Floor("connection"))
-    bench.row("tls_resumed_connection", resumed_job)
+    bench.row("tls_resumed_connection", resumed_job, floor=Floor("resumption"))
 
 
 def new_token_job(product):

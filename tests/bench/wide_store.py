@@ -8,10 +8,12 @@ import time
 import wide_life
 from growth_records import uuid_of
 from wide_bench import Job, command_job, new_value, now, require
+from wide_floors import Floor, restart, writes
 from wide_site import ETCD_PEER_PORT, SMALL, until
 
 SAVE = "snapshot save {dir}/backup"
 COMPACTION_S = 7  # Proconsul compacts its store within this time after a restore.
+WAIT_FLOORS = {"renewal": Floor(hops=1), "read": Floor(hops=1), "write": writes(hops=1)}
 
 
 class Store:
@@ -20,6 +22,7 @@ class Store:
     def __init__(self, bench):
         self.largest = bench.options.value_bytes
         self.names = [f"vault/{n % 2}/{uuid_of(n)}" for n in range(bench.scaled(40000))]
+        self.bytes = sum(len(name) + len(value) for name, value in self.entries())
         bench.prepare("store", lambda client: client.put_many(self.entries()))
         self.sessions = {product: self._start_cluster(product) for product in bench.products}
 
@@ -90,8 +93,8 @@ def patroni_running(product, session):
             thread.join()
 
 
-def wait_rows(bench, store, name, make, is_timed=True):
-    """Times a job once, and the longest request of each kind meanwhile."""
+def wait_rows(bench, store, name, make, floor=None):
+    """Times the longest request of each kind during a job, and the job too if it has a floor."""
     walls, cpus, longest = {}, {}, {}
     for product in bench.products:
         if not bench.wants(name) or not (job := make(product)):
@@ -105,10 +108,10 @@ def wait_rows(bench, store, name, make, is_timed=True):
         require(has_lock, f"{name}: {product.program} has lost Patroni's lock")
         for kind, own in times.items():
             longest.setdefault(kind, {})[product] = max(own)
-    if walls and is_timed:
-        bench.show(name, walls, cpus)
+    if walls and floor:
+        bench.show(name, walls, cpus, floor)
     for kind, figures in longest.items():
-        bench.show(f"{name}_{kind}_wait", figures)
+        bench.show(f"{name}_{kind}_wait", figures, floor=WAIT_FLOORS[kind])
 
 
 def slow_commands(bench, store):
@@ -126,10 +129,10 @@ def slow_commands(bench, store):
         seconds = COMPACTION_S + len(store.names) / 100000
         return product.ours and Job(lambda: time.sleep(seconds), lambda _: store.is_whole(product))
 
-    wait_rows(bench, store, "delete_half", delete_job)
+    wait_rows(bench, store, "delete_half", delete_job, writes())
     bench.settle()
-    wait_rows(bench, store, "restore", restore_job)
-    wait_rows(bench, store, "after_restore", compaction_job, is_timed=False)
+    wait_rows(bench, store, "restore", restore_job, writes(client="command", sent=store.bytes))
+    wait_rows(bench, store, "after_restore", compaction_job)
     bench.settle()
 
 
@@ -151,14 +154,17 @@ def new_server_job(product):
 
 def measure(bench):
     store = Store(bench)
-    bench.command("snapshot_save", SAVE, store.is_saved, SAVE, rounds=2, floor=None)
+    floor = Floor("command", syncs=1, sent=store.bytes)
+    bench.command("snapshot_save", SAVE, store.is_saved, SAVE, rounds=2, floor=floor)
     for product in bench.products:
         if not (product.dir / "backup").exists():
             command_job(product, SAVE, store.is_saved).work()
     inspect, status = "snapshot inspect {dir}/backup", "snapshot status {dir}/backup"
-    bench.command("snapshot_inspect", inspect, store.is_inspected, status, rounds=2, floor=None)
+    floor = Floor("checksum", sent=store.bytes)
+    bench.command("snapshot_inspect", inspect, store.is_inspected, status, rounds=2, floor=floor)
     wide_life.restarts(bench, "_large")
     for product in bench.products:
         require(store.is_whole(product), f"{product.program} has lost keys")
     slow_commands(bench, store)
-    bench.row("new_server", new_server_job, rounds=1, most=1)
+    floor = restart(syncs=1, sent=store.bytes)
+    bench.row("new_server", new_server_job, rounds=1, most=1, floor=floor)

@@ -157,9 +157,9 @@ def web_watch_job(product, count, catalog):
 
 
 def watches(bench, catalog):
-    bench.row("watch_own_check", own_check_job, etcd=False, floor=writes(hops=2))
+    bench.row("watch_own_check", own_check_job, etcd=False, floor=writes(hops=2, pause_s=0.002))
     for name, count in ("watch_health_300", 1), ("watch_health_300_by_20", 20):
-        floor = writes(hops=1, requests=count)
+        floor = writes(hops=1, requests=count, pause_s=0.002)
         bench.row(name, lambda one: web_watch_job(one, count, catalog), etcd=False, floor=floor)
     bench.for_each(lambda client: client(*check_request(check("host-9", "web"))), etcd=False)
 

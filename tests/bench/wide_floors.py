@@ -19,9 +19,9 @@ from wide_consul import ConsulClient, connect
 
 # `client` names a function in CLIENTS, which runs `requests` times. `hops` counts the round trips
 # between agents, and `syncs` the writes to disk, that must follow each other. `sent` is the size of
-# a request's body and of a write to disk.
+# a request's body and of a write to disk. `pause_s` is how long the row is idle before it begins.
 Floor = collections.namedtuple(
-    "Floor", "client requests hops syncs sent", defaults=("http", 1, 0, 0, 0)
+    "Floor", "client requests hops syncs sent pause_s", defaults=("http", 1, 0, 0, 0, 0)
 )
 SAMPLES, SAMPLING_S = 50, 0.05
 LOOPBACK = ("127.0.0.1", 0)
@@ -37,9 +37,11 @@ def writes(count=1, hops=0, **more):
     return Floor(**{"requests": count} | more, hops=count + hops, syncs=count)
 
 
-def median_ms(work):
+def median_ms(work, pause_s=0):
     times, deadline = [], time.perf_counter() + SAMPLING_S
     while len(times) < 5 or (len(times) < SAMPLES and time.perf_counter() < deadline):
+        if pause_s:
+            time.sleep(pause_s)
         began = time.perf_counter()
         work()
         times.append(time.perf_counter() - began)
@@ -178,29 +180,28 @@ CLIENTS = {
 }
 
 
-def hop_ms():
-    with stream_responder(b"!") as address, connect(address) as sock:
-        return median_ms(lambda: exchange(sock, 1))
-
-
-def sync_ms(directory, size):
-    """Overwrites allocated blocks, which is the cheapest durable write."""
+def between_agents_ms(floor, directory):
+    """Times the round trips and syncs in one sequence, because only the first steps after a pause
+    find the processors and the disk asleep. A sync overwrites allocated blocks, which is the
+    cheapest durable write."""
 
     def work():
-        os.pwrite(file.fileno(), data, 0)
-        os.fdatasync(file.fileno())
+        for _ in range(floor.hops):
+            exchange(sock, 1)
+        for _ in range(floor.syncs):
+            os.pwrite(file.fileno(), data, 0)
+            os.fdatasync(file.fileno())
 
-    data = os.urandom(max(size, 128))
-    with tempfile.TemporaryFile(dir=directory) as file:
-        return median_ms(work)
+    data = os.urandom(max(floor.sent, 128))
+    with stream_responder(b"!") as address, connect(address) as sock:
+        with tempfile.TemporaryFile(dir=directory) as file:
+            return median_ms(work, floor.pause_s)
 
 
 def measure(floor, product, response):
     """Returns the floor in ms. `response` is the product's last one in that row."""
     response = response if isinstance(response, bytes) else b""
     total = floor.requests * CLIENTS[floor.client](product, response, floor.sent)
-    if floor.hops:
-        total += floor.hops * hop_ms()
-    if floor.syncs:
-        total += floor.syncs * sync_ms(product.dir, floor.sent)
+    if floor.hops or floor.syncs:
+        total += between_agents_ms(floor, product.dir)
     return total

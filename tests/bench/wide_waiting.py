@@ -131,8 +131,9 @@ def hand_over_job(product, waiters):
 
 
 def locks(bench):
-    floor, many = writes(2), bench.scaled(20)  # Consul's API needs a release and an acquisition.
-    bench.row("lock_and_unlock", lock_and_unlock_job, floor=floor)
+    bench.row("lock_and_unlock", lock_and_unlock_job, floor=writes(2))
+    # Consul's API needs a release and an acquisition.
+    floor, many = writes(2, pause_s=PARKING_S), bench.scaled(20)
     bench.row("lock_hand_over", lambda one: hand_over_job(one, 1), floor=floor)
     bench.row("lock_hand_over_20", lambda one: hand_over_job(one, many), floor=floor)
 
@@ -158,9 +159,10 @@ def watch_job(product, target, count, key=None, folder=None):
 
 def watches(bench, keys):
     many, key = bench.scaled(100), "data/2/00002"
-    bench.row("watch", lambda one: watch_job(one, one.leader, 1), floor=writes())
-    bench.row("watch_on_agent", lambda one: watch_job(one, one.agent, 1), floor=writes(hops=1))
-    floor = writes(hops=1)
+    floor = writes(pause_s=PARKING_S)
+    bench.row("watch", lambda one: watch_job(one, one.leader, 1), floor=floor)
+    floor = writes(hops=1, pause_s=PARKING_S)
+    bench.row("watch_on_agent", lambda one: watch_job(one, one.agent, 1), floor=floor)
     bench.row("watch_100_on_agent", lambda one: watch_job(one, one.agent, many), floor=floor)
     name = "watch_1000_keys_on_agent"
     bench.row(name, lambda one: watch_job(one, one.agent, 1, key, "data/2/"), floor=floor)

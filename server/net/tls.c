@@ -678,6 +678,10 @@ ssize_t tls_read(struct tls *tls, char *to, size_t size)
 {
     size_t count;
 
+    /* Each message ends with such a call, for which OpenSSL would allocate and free a buffer. */
+    if (!tls_holds_input(tls) && SSL_get_shutdown(tls->ssl) == 0) {
+        return UV_EAGAIN;
+    }
     ERR_clear_error();
     const int rc = SSL_read_ex(tls->ssl, to, size, &count);
 

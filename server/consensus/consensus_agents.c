@@ -187,16 +187,12 @@ bool consensus_agents_cannot_report(const struct consensus *consensus)
     return consensus->agents.state_frozen;
 }
 
-void consensus_put_servers(const struct consensus *consensus, struct buffer *out)
+static void agents_list_servers(const struct consensus *consensus, struct buffer *out)
 {
     const struct link_identity *self = &consensus->options.self;
     struct consensus_peer peers[RAFT_SERVERS_MAX];
     char own_id[UUID_TEXT_BYTES + 1], ip[sizeof(self->address)];
     uint16_t port;
-
-    if (consensus->leader == 0) {
-        return;
-    }
     const size_t count = consensus_peers(consensus, peers, RAFT_SERVERS_MAX);
 
     uuid_format(&self->id, own_id);
@@ -208,6 +204,21 @@ void consensus_put_servers(const struct consensus *consensus, struct buffer *out
             membership_put_peer(out, peers[i].id, peers[i].name, ip, port);
         }
     }
+}
+
+void consensus_put_servers(struct consensus *consensus, struct buffer *out)
+{
+    struct buffer *servers = &consensus->agents.servers;
+
+    if (consensus->leader == 0) {
+        return;
+    }
+    if (servers->size == 0 || servers->failed) {
+        buffer_deinit(servers);
+        agents_list_servers(consensus, servers);
+    }
+    buffer_append_slice(out, buffer_slice(servers));
+    out->failed |= servers->failed;
 }
 
 /* Forgets the agents that will have been silent for AGENTS_FORGET_MS at `at_ms`. */
@@ -389,4 +400,5 @@ void consensus_agents_deinit(struct consensus *consensus)
     hash_table_deinit(&consensus->agents.by_name);
     buffer_deinit(&consensus->agents.changed);
     buffer_deinit(&consensus->agents.expected);
+    buffer_deinit(&consensus->agents.servers);
 }

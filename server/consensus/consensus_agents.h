@@ -21,6 +21,8 @@ struct consensus_agents {
     uint64_t fit_ms;   /* since when this server has been fit while it expects them, or 0 */
     bool unsaved;      /* An agent has been added or forgotten since the last save. */
     uint64_t saved_ms; /* when the agents were last saved */
+    /* The text of consensus_put_servers. A change of the Raft configuration empties it. */
+    struct buffer servers;
 };
 
 /* Reads the agents that the previous run saved in data_dir. A missing file counts as empty. Any

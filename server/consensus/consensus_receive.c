@@ -146,6 +146,9 @@ static void consensus_on_peer_up(void *context, raft_id id)
             .type = RAFT_EVENT_PEER_UP, .now_ms = consensus_clock_ms(consensus), .peer = id};
 
         (void)consensus_step(consensus, &event);
+        if (consensus_server(consensus, id) == NULL) {
+            consensus->loop.last_sweep_ms = 0; /* The next sweep can add the server. */
+        }
     }
     consensus_wake(consensus);
 }

@@ -317,7 +317,7 @@ void consensus_hear_agent(struct consensus *consensus, struct slice node, const 
     (void)state;
 }
 
-void consensus_put_servers(const struct consensus *consensus, struct buffer *out)
+void consensus_put_servers(struct consensus *consensus, struct buffer *out)
 {
     (void)consensus;
     (void)out;

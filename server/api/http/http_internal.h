@@ -123,6 +123,7 @@ struct http_request_private {
     bool timed_out; /* The wait time has expired, so the current result must be sent. */
     bool changed;   /* A watched key has changed since the query was ready, or its stream began. */
     bool woken : 1; /* A change has woken this blocking query at least once. */
+    bool unconfirmed : 1;      /* The query may park, but not respond; see read_parks_first. */
     unsigned shared_waits : 2; /* How often the query has waited for an equal one's read. */
     bool is_local_listing : 1; /* The request was passed to http_list_local. */
     bool waits_for_room : 1;   /* The connection is in http_server.room_waiters. */

@@ -364,7 +364,7 @@ static bool read_may_share(const struct http_request *request)
 {
     const struct http_request_private *private = request->private;
 
-    return (private->spec.flags & HTTP_READ_SHARED) != 0 &&
+    return (private->spec.flags & HTTP_READ_SHARED) != 0 && !private->unconfirmed &&
            (private->min_index > 0 || private->is_cached) &&
            !http_limits_of(request->conn)->lists_first &&
            (private->spec.chunk != NULL || private->woken);
@@ -420,6 +420,8 @@ static bool read_share(struct http_request *request, const struct consensus_fres
     return true;
 }
 
+static void read_confirm(struct http_request *request);
+
 static void read_run(struct http_request *request, const struct consensus_freshness *freshness)
 {
     struct http_request_private *private = request->private;
@@ -453,6 +455,7 @@ static void read_run(struct http_request *request, const struct consensus_freshn
     buffer_clear(&result.body);
     const bool whole = read_call(request, txn, &result);
     const int rc = store_read_reset(txn);
+    const bool blocks = !result.error && !result.denied && http_read_blocks(request, result.index);
 
     if (rc != STORE_OK || result.denied || result.deferred) {
         http_shared_leave(request);
@@ -460,13 +463,15 @@ static void read_run(struct http_request *request, const struct consensus_freshn
     /* The error comes first, because it can look like a denial, a missing key or an old index. */
     if (rc != STORE_OK) {
         http_read_fail(request, rc);
+    } else if (private->unconfirmed && !(whole && blocks)) {
+        read_confirm(request);
     } else if (result.denied) {
         http_reply_denied(request);
     } else if (result.deferred) {
         assert(private->phase == HTTP_PHASE_HANDLER);
     } else if (!whole) {
         http_chunks_start(request, freshness);
-    } else if (!result.error && http_read_blocks(request, result.index)) {
+    } else if (blocks) {
         http_shared_publish(request, &(struct http_read_result){.index = result.index}, NULL);
         read_block(request, result.index);
     } else {
@@ -554,6 +559,7 @@ static void read_confirm(struct http_request *request)
 {
     struct http_request_private *private = request->private;
 
+    private->unconfirmed = false;
     http_request_set_phase(request, HTTP_PHASE_READ);
     consensus_read_within(request->conn->http->options.consensus, &private->wait.read,
                           private->consistency, read_set_of(&private->spec), read_on_fresh,
@@ -713,6 +719,19 @@ static void read_update_restore_index(struct http_server *http)
     }
 }
 
+/* Returns true if the query is confirmed only before it responds, and not also before it parks. A
+ * fence's short watch usually times out, and each confirmation wakes all servers. Other queries
+ * would rather respond to a change without that round trip. */
+static bool read_parks_first(const struct http_request *request)
+{
+    const struct http_request_private *private = request->private;
+
+    return private->consistency == CONSENSUS_CONSISTENT && private->min_index > 0 &&
+           http_is_from_fence(request) &&
+           slice_starts_with(request->path, SLICE_LITERAL("/v1/kv/")) &&
+           consensus_fitness(request->conn->http->options.consensus) == CONSENSUS_FIT;
+}
+
 void http_read_start(struct http_request *request, const struct http_read_spec *spec)
 {
     struct http_request_private *private = request->private;
@@ -739,7 +758,9 @@ void http_read_start(struct http_request *request, const struct http_read_spec *
     private->headers_before = (uint32_t)private->headers.size;
     metrics_count(request->conn->http->options.metrics, METRIC_RPC_QUERY, 1);
     http_request_set_phase(request, HTTP_PHASE_READ);
-    if ((spec->flags & HTTP_READ_STATELESS) != 0 && private->consistency == CONSENSUS_STALE) {
+    private->unconfirmed = read_parks_first(request);
+    if (private->unconfirmed ||
+        ((spec->flags & HTTP_READ_STATELESS) != 0 && private->consistency == CONSENSUS_STALE)) {
         struct consensus_freshness freshness;
 
         consensus_freshness(request->conn->http->options.consensus, &freshness);

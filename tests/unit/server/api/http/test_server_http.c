@@ -617,6 +617,50 @@ static void test_without_a_leader_only_stale_reads_succeed(void **state)
     client_close(&client);
 }
 
+/* A fence's watch parks without the leader, but no response may come from the local store alone. */
+static void test_the_watch_of_a_fence_is_confirmed_before_every_response(void **state)
+{
+    static const struct {
+        const char *query;
+        bool changes;
+    } cases[] = {
+        {"index=1&wait=600s", false},   /* The client's index is outdated. */
+        {"index=1000&wait=1ms", false}, /* The wait ends. */
+        {"index=2&wait=600s", true},    /* A change wakes it. */
+    };
+    struct http_fixture *fixture = *state;
+    struct consensus *consensus = &fixture->consensus;
+    char request[256];
+
+    http_fixture_put_text(fixture, "k/a", "1");
+    consensus->hold = true;
+    for (size_t i = 0; i < ARRAY_COUNT(cases); i++) {
+        struct client client;
+
+        (void)snprintf(request, sizeof(request),
+                       "GET /v1/kv/k/?recurse&consistent&%s HTTP/1.1\r\nHost: x\r\n"
+                       "User-Agent: Patroni/fence\r\n\r\n",
+                       cases[i].query);
+        client_open(fixture, &client);
+        client_send(fixture, &client, request);
+        if (cases[i].changes) {
+            step_until(fixture, watch_table_count(fixture->server.watches) == 1);
+            assert_true(TAILQ_EMPTY(&consensus->reads));
+            http_fixture_put_text(fixture, "k/a", "2");
+        }
+        step_until(fixture, !TAILQ_EMPTY(&consensus->reads));
+        struct consensus_read *read = TAILQ_FIRST(&consensus->reads);
+
+        assert_int_equal(read->consistency, CONSENSUS_CONSISTENT);
+        client_read(&client);
+        assert_int_equal(client.size, 0);
+        TAILQ_REMOVE(&consensus->reads, read, entry);
+        read->done(read->context, CONSENSUS_OK, &(struct consensus_freshness){0});
+        client_expect(fixture, &client, cases[i].changes ? "\"Mg==\"" : "\"MQ==\"", 1);
+        client_close(&client);
+    }
+}
+
 /* When a blocking query times out, its data is not necessarily still current. A server that lost
  * its leader during the wait must return an error. */
 static void test_a_wait_that_ends_without_a_leader_is_an_error(void **state)
@@ -749,6 +793,7 @@ int main(int argc, char **argv)
         TEST(test_a_client_may_disconnect_during_its_write),
         TEST(test_an_abandoned_read_is_cancelled),
         TEST(test_without_a_leader_only_stale_reads_succeed),
+        TEST(test_the_watch_of_a_fence_is_confirmed_before_every_response),
         TEST(test_a_wait_that_ends_without_a_leader_is_an_error),
         TEST(test_a_large_response_arrives_whole),
         TEST(test_draining_finishes_pending_requests_and_closes),

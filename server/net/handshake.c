@@ -19,18 +19,27 @@ enum {
 void handshake_cancel(struct handshake *handshake)
 {
     if (handshake->list != NULL) {
-        TAILQ_REMOVE(handshake->list, handshake, entry);
+        TAILQ_REMOVE(&handshake->list->items, handshake, entry);
+        handshake->list->count--;
         handshake->list = NULL;
     }
 }
 
-/* Returns the next port in rotation that has waiting handshakes, or HANDSHAKE_PORTS if none has. */
+static bool queue_may_start(const struct handshake_queue *queue, size_t port)
+{
+    const size_t count = queue->starts[port].count;
+
+    return count > 0 && (port != HANDSHAKE_SERVER_PORT || count < HANDSHAKE_CROWD ||
+                         !uv_is_active((const uv_handle_t *)&queue->hold));
+}
+
+/* Returns the next port in rotation whose handshakes can advance, or else HANDSHAKE_PORTS. */
 static size_t queue_next_port(const struct handshake_queue *queue)
 {
     for (size_t i = 0; i < HANDSHAKE_PORTS; i++) {
         const size_t port = (queue->next_port + i) % HANDSHAKE_PORTS;
 
-        if (!TAILQ_EMPTY(&queue->starts[port]) || !TAILQ_EMPTY(&queue->steps[port])) {
+        if (queue_may_start(queue, port) || queue->steps[port].count > 0) {
             return port;
         }
     }
@@ -45,12 +54,13 @@ static void queue_run_batch(struct handshake_queue *queue, size_t port)
     size_t starts = HANDSHAKE_BATCH_STARTS;
     struct handshake *next;
 
-    while (steps > 0 && (next = TAILQ_FIRST(&queue->steps[port])) != NULL) {
+    while (steps > 0 && (next = TAILQ_FIRST(&queue->steps[port].items)) != NULL) {
         handshake_cancel(next);
         next->run(next->stream);
         steps--;
     }
-    while (starts > 0 && (next = TAILQ_FIRST(&queue->starts[port])) != NULL) {
+    while (starts > 0 && queue_may_start(queue, port)) {
+        next = TAILQ_FIRST(&queue->starts[port].items);
         handshake_cancel(next);
         if (tcp_peer_has_closed(stream_descriptor(next->stream), 0)) {
             next->stream->handlers->on_secure(next->stream, UV_EOF);
@@ -95,17 +105,23 @@ static void queue_on_idle(uv_idle_t *idle)
     }
 }
 
+static void queue_wake(struct handshake_queue *queue)
+{
+    if (!uv_is_active((uv_handle_t *)&queue->idle)) {
+        queue->waiting_since_ms = uv_now(queue->idle.loop);
+        (void)uv_idle_start(&queue->idle, queue_on_idle); /* Cannot fail. */
+    }
+}
+
 static void queue_add(struct handshake_queue *queue, struct handshake_list *list,
                       struct handshake *handshake, struct stream *stream,
                       void (*run)(struct stream *stream))
 {
     assert(handshake->list == NULL);
     *handshake = (struct handshake){.list = list, .stream = stream, .run = run};
-    TAILQ_INSERT_TAIL(list, handshake, entry);
-    if (!uv_is_active((uv_handle_t *)&queue->idle)) {
-        queue->waiting_since_ms = uv_now(queue->idle.loop);
-        (void)uv_idle_start(&queue->idle, queue_on_idle); /* Cannot fail. */
-    }
+    TAILQ_INSERT_TAIL(&list->items, handshake, entry);
+    list->count++;
+    queue_wake(queue);
 }
 
 void handshake_queue_start(struct handshake_queue *queue, enum handshake_port port,
@@ -126,14 +142,29 @@ void handshake_queue_yield(struct handshake_queue *queue)
     queue->accepted = true;
 }
 
+static void queue_on_hold_end(uv_timer_t *timer)
+{
+    queue_wake(timer->data);
+}
+
+void handshake_queue_note_stall(struct handshake_queue *queue)
+{
+    /* A server that stalls again and again must still admit new agents. Starting the timer cannot
+     * fail. */
+    if (!uv_is_active((uv_handle_t *)&queue->hold)) {
+        (void)uv_timer_start(&queue->hold, queue_on_hold_end, HANDSHAKE_HOLD_MS, 0);
+    }
+}
+
 void handshake_queue_init(struct handshake_queue *queue, uv_loop_t *loop)
 {
     *queue = (struct handshake_queue){0};
-    (void)uv_idle_init(loop, &queue->idle); /* Cannot fail. */
-    queue->idle.data = queue;
+    (void)uv_idle_init(loop, &queue->idle); /* Neither of these calls can fail. */
+    (void)uv_timer_init(loop, &queue->hold);
+    queue->idle.data = queue->hold.data = queue;
     for (size_t port = 0; port < HANDSHAKE_PORTS; port++) {
-        TAILQ_INIT(&queue->starts[port]);
-        TAILQ_INIT(&queue->steps[port]);
+        TAILQ_INIT(&queue->starts[port].items);
+        TAILQ_INIT(&queue->steps[port].items);
     }
 }
 
@@ -141,4 +172,5 @@ void handshake_queue_close(struct handshake_queue *queue)
 {
     assert(queue_next_port(queue) == HANDSHAKE_PORTS);
     uv_close((uv_handle_t *)&queue->idle, NULL);
+    uv_close((uv_handle_t *)&queue->hold, NULL);
 }

@@ -8,7 +8,10 @@
  * batches, so a flood on one port leaves half of them to the other. Within a port, the order is
  * that of arrival. Other servers bypass the queue (port_prefer). All code runs on the event loop
  * thread.
- */
+ *
+ * While the servers are stalled, every agent dials several of them, and keeps its own connection.
+ * It closes those attempts as soon as its own server responds again. After a stall, a crowd on the
+ * server port therefore waits for a moment, and most of its handshakes are never needed. */
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -24,6 +27,9 @@ enum {
      * the steps keep up with the starts. The limits are separate, so that a peer which sends its
      * handshake byte by byte cannot keep new connections out. */
     HANDSHAKE_BATCH_STEPS = 3 * HANDSHAKE_BATCH_STARTS,
+    /* For this long after a stall, no handshake begins on the server port if it has a crowd. */
+    HANDSHAKE_HOLD_MS = 2000,
+    HANDSHAKE_CROWD = 32, /* That many waiting connections are a crowd. */
 };
 
 enum handshake_port { HANDSHAKE_SERVER_PORT, HANDSHAKE_HTTPS, HANDSHAKE_PORTS };
@@ -37,11 +43,15 @@ struct handshake {
     void (*run)(struct stream *stream);
 };
 
-TAILQ_HEAD(handshake_list, handshake);
+struct handshake_list {
+    TAILQ_HEAD(, handshake) items;
+    size_t count;
+};
 
 /* All members are private. */
 struct handshake_queue {
-    uv_idle_t idle; /* Active while a handshake waits. */
+    uv_idle_t idle;  /* Active while a handshake can advance. */
+    uv_timer_t hold; /* Active for HANDSHAKE_HOLD_MS after a stall. */
     struct handshake_list starts[HANDSHAKE_PORTS], steps[HANDSHAKE_PORTS];
     size_t next_port;          /* The port that is offered the next batch. */
     bool accepted;             /* See handshake_queue_yield. */
@@ -53,6 +63,8 @@ void handshake_queue_init(struct handshake_queue *queue, uv_loop_t *loop);
 /* Reports that the server port has accepted a connection. The handshakes then pause for a moment,
  * because another server's connection may be further back in the kernel's queue. */
 void handshake_queue_yield(struct handshake_queue *queue);
+/* Reports that this process has just been stalled. */
+void handshake_queue_note_stall(struct handshake_queue *queue);
 /* Closes the queue, which must be empty. Its memory must stay valid until the loop has ended. */
 void handshake_queue_close(struct handshake_queue *queue);
 

@@ -47,6 +47,14 @@ void mux_conn_set_due(struct mux_conn *conn)
 
 static void mux_conn_maybe_free(struct mux_conn *conn);
 
+static void mux_conn_unpause(struct mux_conn *conn)
+{
+    if (conn->paused) {
+        conn->paused = false;
+        LIST_REMOVE(conn, paused_link);
+    }
+}
+
 /* Closes the connection and passes `reason` to on_down. A NULL `reason` skips the callback. */
 static void mux_conn_fail(struct mux_conn *conn, const char *reason)
 {
@@ -57,6 +65,7 @@ static void mux_conn_fail(struct mux_conn *conn, const char *reason)
     }
     conn->state = MUX_CONN_DOWN;
     conn->handlers = NULL;
+    mux_conn_unpause(conn);
     repair_stop(&conn->repair);
     stream_close(&conn->stream);
     if (reason != NULL && handlers != NULL) {
@@ -96,15 +105,22 @@ static void mux_conn_flush(struct mux_conn *conn)
     }
 }
 
+static void mux_conn_read_again(struct mux_conn *conn)
+{
+    if (conn->state == MUX_CONN_UP && !conn->paused && !conn->stream.reading &&
+        stream_read_start(&conn->stream) != 0) {
+        mux_conn_fail(conn, "cannot read from the connection");
+    }
+}
+
 /* Does the connection's deferred work: channel callbacks, blocked writes and the flush. */
 static void mux_conn_run_deferred(struct mux_conn *conn)
 {
     if (conn->failure != NULL) {
         mux_conn_fail(conn, conn->failure);
     }
-    if (conn->iteration_bytes >= MUX_CONN_ITERATION_BYTES && conn->state == MUX_CONN_UP &&
-        stream_read_start(&conn->stream) != 0) {
-        mux_conn_fail(conn, "cannot read from the connection");
+    if (conn->iteration_bytes >= MUX_CONN_ITERATION_BYTES) {
+        mux_conn_read_again(conn);
     }
     conn->iteration_bytes = 0;
     do {
@@ -250,10 +266,20 @@ static void mux_conn_on_input(struct repair *repair, struct slice bytes)
     mux_conn_set_due(conn);
 }
 
+/* Returns true if this process has been stalled since the last tick. */
+static bool mux_conns_are_late(const struct mux_conns *conns)
+{
+    return duration_since_ms(conns->tick_ms, uv_now(conns->loop)) > 2 * MUX_CONN_TICK_MS;
+}
+
 static void mux_conn_on_read(struct stream *stream, ssize_t count)
 {
     struct mux_conn *conn = stream->context;
 
+    /* After a stall, the input may come before the timer. */
+    if (!conn->mux.opens && mux_conns_are_late(conn->owner)) {
+        mux_conns_tick(conn->owner, MUX_CONN_TICK_MS);
+    }
     if (count < 0) {
         mux_conn_fail(conn, count == UV_EOF ? "connection closed by peer"
                                             : stream_strerror(stream, (int)count));
@@ -483,6 +509,10 @@ void mux_conn_ping(struct mux_conn *conn)
 
 void mux_conn_set_status(struct mux_conn *conn, uint32_t status)
 {
+    if (conn->paused) {
+        conn->next_status = status;
+        return;
+    }
     if (conn->state == MUX_CONN_UP && status != conn->status) {
         mux_ping(&conn->mux, status);
         mux_conn_set_due(conn);
@@ -525,6 +555,35 @@ static bool mux_conn_times_out(struct mux_conn *conn, uint64_t waited_ms, uint64
     return !acknowledged || !conn->handlers->waits(conn);
 }
 
+static void mux_conns_on_resume(uv_idle_t *idle)
+{
+    struct mux_conns *conns = idle->data;
+
+    for (size_t i = 0; i < MUX_CONN_RESUMES && !LIST_EMPTY(&conns->paused); i++) {
+        struct mux_conn *conn = LIST_FIRST(&conns->paused);
+
+        mux_conn_unpause(conn);
+        mux_conn_set_status(conn, conn->next_status);
+        mux_conn_read_again(conn);
+    }
+    if (LIST_EMPTY(&conns->paused)) {
+        (void)uv_idle_stop(idle); /* Cannot fail. */
+    }
+}
+
+static void mux_conn_pause_if_yielding(struct mux_conn *conn)
+{
+    if (conn->state != MUX_CONN_UP || conn->paused || conn->handlers->yields == NULL ||
+        !conn->handlers->yields(conn)) {
+        return;
+    }
+    conn->paused = true;
+    conn->next_status = conn->status;
+    LIST_INSERT_HEAD(&conn->owner->paused, conn, paused_link);
+    stream_read_stop(&conn->stream);
+    (void)uv_idle_start(&conn->owner->resume, mux_conns_on_resume); /* Cannot fail. */
+}
+
 /* Pings the peer if it has been silent, and enforces the timeouts. `late` means that this process
  * has been stalled. No timeout is enforced then, because replies may be waiting unread in the
  * socket. */
@@ -544,6 +603,7 @@ static void mux_conn_tick(struct mux_conn *conn, uint64_t now_ms, bool late)
     }
     if (late) {
         conn->pinged_ms = conn->pinged_ms == 0 ? 0 : now_ms;
+        mux_conn_pause_if_yielding(conn);
         return;
     }
     switch (conn->state) {
@@ -578,7 +638,7 @@ static void mux_conns_on_timer(uv_timer_t *timer)
 {
     struct mux_conns *conns = timer->data;
     const uint64_t now_ms = uv_now(conns->loop);
-    const bool late = duration_since_ms(conns->tick_ms, now_ms) > 2 * MUX_CONN_TICK_MS;
+    const bool late = mux_conns_are_late(conns);
     struct mux_conn *next;
 
     conns->tick_ms = now_ms;
@@ -588,13 +648,19 @@ static void mux_conns_on_timer(uv_timer_t *timer)
     }
 }
 
-void mux_conns_tick(struct mux_conns *conns)
+void mux_conns_tick(struct mux_conns *conns, uint64_t interval_ms)
 {
-    if (uv_is_active((uv_handle_t *)&conns->timer)) {
+    if (uv_is_active((uv_handle_t *)&conns->timer) &&
+        uv_timer_get_due_in(&conns->timer) <= interval_ms + MUX_CONN_TICK_SLACK_MS) {
         (void)uv_timer_start(&conns->timer, mux_conns_on_timer,
                              MUX_CONN_TICK_MS + MUX_CONN_TICK_SLACK_MS, MUX_CONN_TICK_MS);
         mux_conns_on_timer(&conns->timer);
     }
+}
+
+bool mux_conns_have_paused(const struct mux_conns *conns)
+{
+    return !LIST_EMPTY(&conns->paused);
 }
 
 static void mux_conns_on_prepare(uv_prepare_t *prepare)
@@ -620,11 +686,14 @@ void mux_conns_init(struct mux_conns *conns, uv_loop_t *loop)
     conns->loop = loop;
     LIST_INIT(&conns->all);
     TAILQ_INIT(&conns->due);
-    (void)uv_prepare_init(loop, &conns->prepare); /* Neither of these calls can fail. */
+    LIST_INIT(&conns->paused);
+    (void)uv_prepare_init(loop, &conns->prepare); /* None of these calls can fail. */
+    (void)uv_idle_init(loop, &conns->resume);
     (void)uv_timer_init(loop, &conns->timer);
     conns->prepare.data = conns;
+    conns->resume.data = conns;
     conns->timer.data = conns;
-    conns->handles = 2;
+    conns->handles = 3;
 }
 
 static void mux_conns_on_handle_closed(uv_handle_t *handle)
@@ -640,6 +709,7 @@ static void mux_conns_maybe_close(struct mux_conns *conns)
 {
     if (conns->closing && LIST_EMPTY(&conns->all)) {
         uv_close((uv_handle_t *)&conns->prepare, mux_conns_on_handle_closed);
+        uv_close((uv_handle_t *)&conns->resume, mux_conns_on_handle_closed);
         uv_close((uv_handle_t *)&conns->timer, mux_conns_on_handle_closed);
     }
 }

@@ -8,6 +8,10 @@
  * blocks only its own channel, but a slow connection blocks all of them. The side that opens
  * channels pings a silent peer, and closes the connection if there is no reply.
  *
+ * After a stall of this process, every peer has input waiting. One iteration for all of them would
+ * take long, and so would the next ones, in which they react. A request needs several iterations.
+ * The connections that yield are therefore paused, and resume a few at a time.
+ *
  * All code runs on the event loop thread. No function in this header calls a handler directly. */
 
 #include <stdbool.h>
@@ -43,6 +47,7 @@ enum {
     /* Replaces the last two timeouts if the peer's host acknowledges everything, and the owner
      * wants to wait (mux_conn_handlers.waits). */
     MUX_CONN_STALLED_MS = 10000,
+    MUX_CONN_RESUMES = 4, /* Number of paused connections that resume in one iteration. */
 };
 
 struct mux_conn;
@@ -61,10 +66,12 @@ struct mux_conns {
     /* Runs the deferred work of the connections in `due`, such as callbacks and writes, before the
      * event loop blocks. It is active only while there is such work. */
     uv_prepare_t prepare;
+    uv_idle_t resume; /* Active while `paused` has connections. */
     uv_timer_t timer;
     uint64_t tick_ms; /* When the timer last fired. */
     LIST_HEAD(, mux_conn) all;
     TAILQ_HEAD(, mux_conn) due;
+    LIST_HEAD(, mux_conn) paused;
     unsigned handles;
     bool closing;
     void (*on_closed)(struct mux_conns *conns);
@@ -91,6 +98,9 @@ struct mux_conn_handlers {
     /* The peer has not responded in time, although its host has acknowledged all data. The peer is
      * probably stalled. Returns true to keep the connection until the next tick. May be NULL. */
     bool (*waits)(struct mux_conn *conn);
+    /* This process has been stalled. Returns true if the connection should yield to the others. May
+     * be NULL. */
+    bool (*yields)(struct mux_conn *conn);
     /* The connection was lost or could not be established, and its channels fail. The connection
      * frees itself. */
     void (*on_down)(struct mux_conn *conn, const char *reason);
@@ -98,9 +108,11 @@ struct mux_conn_handlers {
 
 /* Initializes an empty group, which must be closed with mux_conns_close. Cannot fail. */
 void mux_conns_init(struct mux_conns *conns, uv_loop_t *loop);
-/* Sends the pings and enforces the timeouts now. A caller that wakes up every MUX_CONN_TICK_MS
- * anyway can call this to save the wake-up of the group's own timer. */
-void mux_conns_tick(struct mux_conns *conns);
+/* Sends the pings and enforces the timeouts now, if that is due within `interval_ms`. A caller that
+ * wakes up at that interval anyway can call this to save the wake-up of the group's own timer. */
+void mux_conns_tick(struct mux_conns *conns, uint64_t interval_ms);
+/* Returns true while some connections have not been read since the last stall. */
+bool mux_conns_have_paused(const struct mux_conns *conns);
 /* Closes all connections of the group. Their channels fail, but each channel must still be closed
  * by its owner. `on_closed` is called when all channels are closed. `conns` may then be freed. */
 void mux_conns_close(struct mux_conns *conns, void (*on_closed)(struct mux_conns *conns));

@@ -22,6 +22,8 @@ struct mux_conn {
     LIST_ENTRY(mux_conn) entry;
     TAILQ_ENTRY(mux_conn) queue_link;
     bool due; /* The connection has deferred work and is queued for it in the list owner->due. */
+    LIST_ENTRY(mux_conn) paused_link;
+    bool paused; /* The connection is in owner->paused. It is not read, and gets no new status. */
     enum mux_conn_state state;
     /* The owner's callbacks, or NULL once none of them may be called any more. */
     const struct mux_conn_handlers *handlers;
@@ -44,7 +46,8 @@ struct mux_conn {
     size_t stream_count;         /* Number of channels whose on_close is still to be called. */
     /* Total size of the input that is buffered for channels whose owners have stopped reading. */
     size_t held_bytes;
-    uint32_t status; /* The value that every ping carries; see mux_conn_set_status. */
+    uint32_t status;      /* The value that every ping carries; see mux_conn_set_status. */
+    uint32_t next_status; /* The value that replaces it when the connection resumes. */
     struct budget_charge held_charge; /* The capacity of the buffers that held_bytes counts. */
     struct budget_charge out_charge;  /* The unsent output. */
     size_t iteration_bytes; /* Bytes read since the connection's deferred work last ran. */

@@ -658,6 +658,13 @@ void port_queue_handshakes(struct port *port, struct handshake_queue *queue)
     port->handshakes = queue;
 }
 
+void port_note_stall(struct port *port)
+{
+    if (port->handshakes != NULL) {
+        handshake_queue_note_stall(port->handshakes);
+    }
+}
+
 void port_prefer(struct port *port, bool (*is_server)(void *context, const char *ip), void *context)
 {
     port->is_server = is_server;

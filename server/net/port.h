@@ -132,6 +132,8 @@ void port_guard(struct port *port, const struct trust *trust);
 /* Makes TLS handshakes wait in `queue` (handshake.h), which is borrowed until port_free. Without a
  * queue, they run at once. Call it before the loop runs. */
 void port_queue_handshakes(struct port *port, struct handshake_queue *queue);
+/* Calls handshake_queue_note_stall if the port has a queue. */
+void port_note_stall(struct port *port);
 /* Lets the connections from the IP addresses for which `is_server` returns true bypass the queue of
  * handshakes. They must authenticate like any other. `context` is borrowed until port_free. */
 void port_prefer(struct port *port, bool (*is_server)(void *context, const char *ip),

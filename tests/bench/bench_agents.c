@@ -247,7 +247,7 @@ static void agent_on_tick(uv_timer_t *timer)
     upstream_tick(agent->upstream);
     blocking_query_tick(&agent->node);
     blocking_query_tick(&agent->ties);
-    upstream_set_agent_count(agent->upstream, bench.site_size);
+    upstream_set_crowd(agent->upstream, bench.site_size, agent->relays);
     if (upstream_take_refusal(agent->upstream)) {
         client_certificate_note_refusal(&agent->certificate);
     }

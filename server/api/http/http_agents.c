@@ -395,9 +395,33 @@ static void agent_on_down(struct mux_conn *mux_conn, const char *reason)
     agent_release(agent);
 }
 
+/* Returns true if the agent's node has a session, or if the store cannot be read. */
+static bool agent_may_have_session(const struct http_agent *agent)
+{
+    struct store_txn txn;
+    struct session_scan scan;
+    struct session session;
+
+    store_read_begin(agent->http->options.store, &txn);
+    session_scan_begin_node(&scan, &txn, slice_from_text(agent->node));
+    const bool has_session = session_scan_next(&scan, &session);
+
+    session_scan_end(&scan);
+    return store_read_end(&txn) != STORE_OK || has_session;
+}
+
+/* After a stall, the hosts with a session go first, because Patroni may be about to give up. */
+static bool agent_yields(struct mux_conn *mux_conn)
+{
+    const struct http_agent *agent = mux_conn_context(mux_conn);
+
+    return !agent->remote && !agent_may_have_session(agent);
+}
+
 /* An agent that announces that it is going away closes the connection itself. */
 static const struct mux_conn_handlers agent_mux_conn_handlers = {
     .on_hello = agent_on_hello,
+    .yields = agent_yields,
     .on_channel = agent_on_channel,
     .on_down = agent_on_down,
 };
@@ -530,21 +554,6 @@ static void agent_end(struct http_agent *agent)
     LIST_REMOVE(agent, entry);
     mux_conn_end(agent->mux_conn);
     agent_release(agent);
-}
-
-/* Returns true if the agent's node has a session, or if the store cannot be read. */
-static bool agent_may_have_session(const struct http_agent *agent)
-{
-    struct store_txn txn;
-    struct session_scan scan;
-    struct session session;
-
-    store_read_begin(agent->http->options.store, &txn);
-    session_scan_begin_node(&scan, &txn, slice_from_text(agent->node));
-    const bool has_session = session_scan_next(&scan, &session);
-
-    session_scan_end(&scan);
-    return store_read_end(&txn) != STORE_OK || has_session;
 }
 
 /* The server does not know which gossip key a connection has used, so a removal affects all older

@@ -52,14 +52,23 @@ static uint64_t pause_detect(struct http_sequencer *sequencer)
     const uint64_t now_ms = uv_hrtime() / NS_PER_MS;
 
     if (sequencer->tick_due_ms != 0 && now_ms >= sequencer->tick_due_ms + PAUSE_MS_MIN) {
-        sequencer->resumed_ms = sequencer->tick_due_ms = now_ms;
+        sequencer->resumed_ms = sequencer->backlog_ms = sequencer->tick_due_ms = now_ms;
     }
     return now_ms;
 }
 
 void http_server_tick(struct http_server *http, uint64_t interval_ms)
 {
-    http->sequencer.tick_due_ms = pause_detect(&http->sequencer) + interval_ms;
+    const uint64_t now_ms = pause_detect(&http->sequencer);
+
+    http->sequencer.tick_due_ms = now_ms + interval_ms;
+    if (!http->serves_agents) {
+        return;
+    }
+    mux_conns_tick(&http->mux_conns, interval_ms);
+    if (mux_conns_have_paused(&http->mux_conns)) {
+        http->sequencer.backlog_ms = now_ms;
+    }
 }
 
 static bool pause_has_outlasted(struct http_conn *conn)
@@ -68,7 +77,8 @@ static bool pause_has_outlasted(struct http_conn *conn)
     const uint64_t now_ms = pause_detect(sequencer);
     const uint64_t running_ms = duration_since_ms(sequencer->resumed_ms, now_ms);
 
-    if (sequencer->resumed_ms == 0 || running_ms > PAUSE_BACKLOG_MS) {
+    if (sequencer->resumed_ms == 0 ||
+        duration_since_ms(sequencer->backlog_ms, now_ms) > PAUSE_BACKLOG_MS) {
         return false;
     }
     /* A request that has arrived since the pause is an ordinary one. However, the end of a large

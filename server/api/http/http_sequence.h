@@ -33,6 +33,7 @@ struct http_sequencer {
     struct buffer spared, encoded;    /* Scratch buffers. */
     uint64_t tick_due_ms;             /* When http_server_tick is due, or 0. By uv_hrtime. */
     uint64_t resumed_ms;              /* When the last pause of this process ended, or 0. */
+    uint64_t backlog_ms;              /* When input from that pause was last known to be unread. */
 };
 
 void http_sequence_init(struct http_server *http);

@@ -124,9 +124,10 @@ void upstream_set_only_consul(struct upstream *upstream, bool only_consul);
 /* Sets whether the agent refuses to move to the site that has replaced its servers. While it does,
  * requests wait at most UPSTREAM_HOLD_MS_MIN, and fail with UPSTREAM_AWAITS_SITE. */
 void upstream_set_awaits_site(struct upstream *upstream, bool awaits);
-/* Sets the number of agents in the datacenter. The more there are, the longer an agent without a
- * waiting client may pause before it tries a failed server again. */
-void upstream_set_agent_count(struct upstream *upstream, size_t count);
+/* Sets the number of agents in the datacenter, and whether this one serves a Patroni member. The
+ * more there are, the longer an agent without a waiting client may pause before it tries a failed
+ * server again. In a large site, one with a member returns sooner than the others. */
+void upstream_set_crowd(struct upstream *upstream, size_t agent_count, bool has_member);
 /* Sets the agent's cluster. From then on, the agent closes each connection whose server reports
  * another cluster, before it sends a request on it. It does not use a server without a cluster
  * either. A zero `id` accepts any server. */

@@ -18,20 +18,20 @@ uint64_t upstream_jitter_ms(uint64_t pause_ms)
     return pause_ms - upstream_random((uint32_t)(pause_ms / 2) + 1);
 }
 
-void upstream_set_agent_count(struct upstream *upstream, size_t count)
+void upstream_set_crowd(struct upstream *upstream, size_t agent_count, bool has_member)
 {
-    upstream->agent_count = count;
+    upstream->agent_count = agent_count;
+    upstream->has_member = has_member;
 }
 
 /* Returns this agent's part of the time over which the idle agents spread their return. It is the
  * same for all servers, because the agent returns as soon as its shortest pause ends. */
 static uint64_t upstream_spread_ms(const struct upstream *upstream)
 {
-    const uint64_t total_ms = (uint64_t)upstream->agent_count * UPSTREAM_SPREAD_MS;
+    const uint64_t total_ms =
+        min_u64((uint64_t)upstream->agent_count * UPSTREAM_SPREAD_MS,
+                upstream->has_member ? UPSTREAM_MEMBER_SPREAD_MS_MAX : UPSTREAM_SPREAD_MS_MAX);
 
-    if (total_ms >= UPSTREAM_SPREAD_MS_MAX) {
-        return upstream->spread;
-    }
     return total_ms * upstream->spread / UPSTREAM_SPREAD_MS_MAX;
 }
 

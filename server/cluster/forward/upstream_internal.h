@@ -25,7 +25,8 @@ enum {
     /* After all servers have failed, the agents without a waiting client spread their return over
      * this time for each agent, up to the maximum. It is about the time that a handshake takes. */
     UPSTREAM_SPREAD_MS = 3,
-    UPSTREAM_SPREAD_MS_MAX = 5000,
+    UPSTREAM_SPREAD_MS_MAX = 15000,
+    UPSTREAM_MEMBER_SPREAD_MS_MAX = 5000, /* The maximum for an agent with a Patroni member. */
 };
 
 struct upstream_peer {
@@ -141,7 +142,8 @@ struct upstream {
     uv_timer_t timer;
     uint64_t dialled_ms;
     uint64_t queried_until_ms; /* DNS counts as a waiting client until this time. */
-    size_t agent_count;        /* See upstream_set_agent_count. */
+    size_t agent_count;        /* See upstream_set_crowd. */
+    bool has_member;
     /* A random number below UPSTREAM_SPREAD_MS_MAX that is fixed for this agent. */
     uint32_t spread;
     uint64_t rebalance_ms;

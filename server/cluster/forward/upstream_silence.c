@@ -144,7 +144,7 @@ void upstream_tick(struct upstream *upstream)
 {
     struct line *line;
 
-    mux_conns_tick(&upstream->mux_conns);
+    mux_conns_tick(&upstream->mux_conns, MUX_CONN_TICK_MS);
     LIST_FOREACH(line, &upstream->lines, entry)
     {
         /* The routine ping of an earlier tick has had no reply. It may merely have been lost. */

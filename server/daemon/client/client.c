@@ -284,7 +284,8 @@ static void client_tick(void *context, uint64_t elapsed_ms)
     if (client->heartbeat == NULL && now_ms >= client->heartbeat_due_ms) {
         client_send_heartbeat(client);
     }
-    upstream_set_agent_count(client->upstream, membership_count(client->daemon.membership));
+    upstream_set_crowd(client->upstream, membership_count(client->daemon.membership),
+                       client->scopes.found || client->scopes.renews);
     upstream_set_only_consul(client->upstream,
                              contact_finds_only_consul(client->daemon.membership));
     upstream_tick(client->upstream);

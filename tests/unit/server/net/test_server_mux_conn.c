@@ -21,7 +21,8 @@ struct side {
     struct mux_conn *mux_conn;
     struct end ends[CHANNELS];
     size_t count;
-    bool up, refuses, closed;
+    bool up, refuses, yields, closed;
+    uint32_t status;
     uint32_t reason; /* 1 + the reason code of the received go-away frame, or 0 if none arrived */
     const char *down;
 };
@@ -71,7 +72,19 @@ static void on_down(struct mux_conn *mux_conn, const char *reason)
     side->mux_conn = NULL;
 }
 
+static void on_status(struct mux_conn *mux_conn, uint32_t status)
+{
+    ((struct side *)mux_conn_context(mux_conn))->status = status;
+}
+
+static bool yields(struct mux_conn *mux_conn)
+{
+    return ((struct side *)mux_conn_context(mux_conn))->yields;
+}
+
 static const struct mux_conn_handlers handlers = {.on_up = on_up,
+                                                  .on_status = on_status,
+                                                  .yields = yields,
                                                   .on_hello = on_hello,
                                                   .on_channel = on_channel,
                                                   .on_go_away = on_go_away,
@@ -368,6 +381,37 @@ static void test_silent_peer_is_disconnected(void **state)
     fixture_close(fixture);
 }
 
+static void test_after_a_stall_a_yielding_connection_pauses_and_loses_nothing(void **state)
+{
+    struct fixture *fixture = fixture_open("Adc1.");
+    struct side *client = &fixture->client, *server = &fixture->server;
+    struct mux_conns *conns = &server->mux_conns;
+
+    (void)state;
+    mux_conn_tick(server->mux_conn, uv_now(&fixture->loop), true);
+    assert_false(mux_conns_have_paused(conns));
+
+    /* The input alone reveals the stall. */
+    server->yields = true;
+    assert_int_equal(uv_timer_again(&conns->timer), 0);
+    conns->tick_ms -= 3 * (uint64_t)MUX_CONN_TICK_MS;
+    mux_conn_on_read(&server->mux_conn->stream, 0);
+    assert_true(mux_conns_have_paused(conns));
+    assert_false(server->mux_conn->stream.reading);
+    mux_conn_set_status(server->mux_conn, 1);
+    mux_conn_set_status(server->mux_conn, 2);
+    assert_int_equal(server->mux_conn->status, 0);
+    send_text(open_channel(client), "waiting");
+    loop_until(&fixture->loop, server->ends[0].in.size == 7 && client->status == 2);
+    assert_false(mux_conns_have_paused(conns));
+
+    /* A connection can end while it is paused. */
+    mux_conn_tick(server->mux_conn, uv_now(&fixture->loop), true);
+    mux_conn_end(server->mux_conn);
+    assert_false(mux_conns_have_paused(conns));
+    fixture_close(fixture);
+}
+
 /* Stream repair does not schedule a check for a routine ping. It relies on the next ping to notice
  * a loss. */
 static void test_unacknowledged_ping_is_repeated(void **state)
@@ -502,6 +546,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_channels_fail_with_their_connection),
         cmocka_unit_test(test_refused_hello_is_explained),
         cmocka_unit_test(test_silent_peer_is_disconnected),
+        cmocka_unit_test(test_after_a_stall_a_yielding_connection_pauses_and_loses_nothing),
         cmocka_unit_test(test_unacknowledged_ping_is_repeated),
         cmocka_unit_test(test_deferred_frames_are_sent_at_the_next_tick),
         cmocka_unit_test(test_the_reset_of_a_finished_channel_waits_for_other_output),

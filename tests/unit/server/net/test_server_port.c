@@ -17,7 +17,7 @@
 #include "server/net/port.c"
 #include "tests/unit/support/unit.h"
 
-enum { SOCKETS_MAX = 20 };
+enum { SOCKETS_MAX = HANDSHAKE_CROWD };
 
 struct fixture {
     uv_loop_t loop;
@@ -105,14 +105,7 @@ static size_t stage_count(const struct fixture *fixture, enum guest_stage stage)
 
 static size_t step_count(const struct fixture *fixture)
 {
-    const struct handshake *handshake;
-    size_t count = 0;
-
-    TAILQ_FOREACH(handshake, &fixture->queue.steps[HANDSHAKE_SERVER_PORT], entry)
-    {
-        count++;
-    }
-    return count;
+    return fixture->queue.steps[HANDSHAKE_SERVER_PORT].count;
 }
 
 /* Runs one iteration. On a busy machine, no guest must time out, and the iteration must still count
@@ -319,6 +312,42 @@ static void test_the_ports_alternate_within_one_limit(void **state)
     assert_false(uv_is_active((uv_handle_t *)&fixture->queue.idle));
 }
 
+/* Reports a stall, after which the hold lasts until the test ends it. */
+static void stall(struct fixture *fixture)
+{
+    port_note_stall(fixture->port);
+    assert_true(uv_is_active((uv_handle_t *)&fixture->queue.hold));
+    assert_int_equal(uv_timer_start(&fixture->queue.hold, queue_on_hold_end, UINT32_MAX, 0), 0);
+}
+
+static void test_after_a_stall_a_crowd_waits_but_a_server_does_not(void **state)
+{
+    struct fixture *fixture = *state;
+
+    queue_sockets(fixture, HANDSHAKE_CROWD);
+    stall(fixture);
+    client_connect(fixture, "127.0.0.2");
+    while (!fixture->admitted || uv_is_active((uv_handle_t *)&fixture->queue.idle)) {
+        iterate(fixture);
+    }
+    assert_int_equal(stage_count(fixture, GUEST_QUEUED), HANDSHAKE_CROWD);
+
+    assert_int_equal(uv_timer_start(&fixture->queue.hold, queue_on_hold_end, 0, 0), 0);
+    while (stage_count(fixture, GUEST_HANDSHAKE) < HANDSHAKE_CROWD) {
+        iterate(fixture);
+    }
+}
+
+static void test_after_a_stall_a_few_connections_do_not_wait(void **state)
+{
+    struct fixture *fixture = *state;
+
+    queue_sockets(fixture, HANDSHAKE_CROWD - 1);
+    stall(fixture);
+    iterate(fixture);
+    assert_int_equal(stage_count(fixture, GUEST_HANDSHAKE), HANDSHAKE_BATCH_STARTS);
+}
+
 static void test_a_connection_that_stays_in_one_stage_is_closed(void **state)
 {
     struct fixture *fixture = *state;
@@ -354,6 +383,8 @@ int main(int argc, char **argv)
         PORT_TEST(test_silent_connections_displace_only_each_other),
         PORT_TEST(test_neither_new_connections_nor_long_iterations_starve_the_handshakes),
         PORT_TEST(test_the_ports_alternate_within_one_limit),
+        PORT_TEST(test_after_a_stall_a_crowd_waits_but_a_server_does_not),
+        PORT_TEST(test_after_a_stall_a_few_connections_do_not_wait),
         PORT_TEST(test_a_connection_that_stays_in_one_stage_is_closed),
     };
 

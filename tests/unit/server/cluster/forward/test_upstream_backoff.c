@@ -113,7 +113,7 @@ static void tick_after(struct fixture *fixture, struct line *line, uint64_t wait
     line->mux_conn->since_ms = conns->tick_ms - waited_ms;
     /* mux_conns_tick does nothing while the timer is stopped. */
     assert_int_equal(uv_timer_again(&conns->timer), 0);
-    mux_conns_tick(conns);
+    mux_conns_tick(conns, MUX_CONN_TICK_MS);
 }
 
 static void on_response(void *context, const struct upstream_response *response)
@@ -214,7 +214,7 @@ static void test_idle_agents_of_a_large_site_return_to_a_failed_server_gradually
     const uint64_t pause_ms = 1000 * UPSTREAM_SPREAD_MS / 2;
 
     upstream->spread = UPSTREAM_SPREAD_MS_MAX / 2;
-    upstream_set_agent_count(upstream, 1000);
+    upstream_set_crowd(upstream, 1000, false);
     upstream_peer_failed(upstream, server, false, now_ms);
     assert_non_null(upstream_choose(upstream, now_ms)); /* The other servers are tried at once. */
 
@@ -222,9 +222,15 @@ static void test_idle_agents_of_a_large_site_return_to_a_failed_server_gradually
     assert_null(upstream_choose(upstream, now_ms + pause_ms - 1));
     assert_ptr_equal(upstream_choose(upstream, now_ms + pause_ms), server);
 
-    upstream_set_agent_count(upstream, 100000);
-    upstream_peer_failed(upstream, server, false, now_ms);
-    assert_ptr_equal(upstream_choose(upstream, now_ms + UPSTREAM_SPREAD_MS_MAX), server);
+    for (int member = 1; member >= 0; member--) {
+        const uint64_t share_ms =
+            (member ? UPSTREAM_MEMBER_SPREAD_MS_MAX : UPSTREAM_SPREAD_MS_MAX) / 2;
+
+        upstream_set_crowd(upstream, 100000, member);
+        upstream_peer_failed(upstream, server, false, now_ms);
+        assert_null(upstream_choose(upstream, now_ms + share_ms - 1));
+        assert_ptr_equal(upstream_choose(upstream, now_ms + share_ms), server);
+    }
     upstream->queried_until_ms = UINT64_MAX;
     assert_ptr_equal(upstream_choose(upstream, now_ms + UPSTREAM_RETRY_MS_MAX), server);
 }

@@ -14,6 +14,7 @@
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_session.h"
 #include "server/consensus/membership/consensus_pauses.h"
+#include "server/net/mux_conn.h"
 #include "server/net/port.h"
 
 static int64_t consensus_clock_ns(clockid_t clock)
@@ -66,7 +67,8 @@ static void consensus_note_gap(struct consensus *consensus, uint64_t since_ms, u
     }
     consensus->loop.resumed_ms = now_ms;
     consensus_session_paused(consensus, gap_ms);
-    if (consensus->peers != NULL) {
+    /* After a longer pause, the agents have given up their connections, and need the new ones. */
+    if (consensus->peers != NULL && gap_ms < MUX_CONN_STALLED_MS) {
         port_note_stall(consensus_port(consensus));
     }
     log_write(LOG_WARN, CONSENSUS_LOG, "this server was paused, extending sessions: pause=%llums",

@@ -206,6 +206,11 @@ static void agents_list_servers(const struct consensus *consensus, struct buffer
     }
 }
 
+void consensus_agents_forget_servers(struct consensus *consensus)
+{
+    buffer_clear(&consensus->agents.servers);
+}
+
 void consensus_put_servers(struct consensus *consensus, struct buffer *out)
 {
     struct buffer *servers = &consensus->agents.servers;

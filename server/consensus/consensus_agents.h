@@ -34,5 +34,7 @@ void consensus_on_silent_agents(struct consensus *consensus, raft_id from, struc
  * `now_ms` is uv_now, which unlike consensus_now_ms leaves out a suspension of the machine. */
 void consensus_agents_sweep(struct consensus *consensus, uint64_t now_ms);
 void consensus_agents_deinit(struct consensus *consensus);
+/* Call this when the Raft configuration has changed, or the Raft core is replaced. */
+void consensus_agents_forget_servers(struct consensus *consensus);
 
 #endif

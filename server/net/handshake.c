@@ -149,9 +149,12 @@ static void queue_on_hold_end(uv_timer_t *timer)
 
 void handshake_queue_note_stall(struct handshake_queue *queue)
 {
+    const uint64_t now_ms = uv_now(queue->hold.loop);
+
     /* A server that stalls again and again must still admit new agents. Starting the timer cannot
      * fail. */
-    if (!uv_is_active((uv_handle_t *)&queue->hold)) {
+    if (now_ms >= queue->next_hold_ms) {
+        queue->next_hold_ms = now_ms + HANDSHAKE_HOLD_INTERVAL_MS;
         (void)uv_timer_start(&queue->hold, queue_on_hold_end, HANDSHAKE_HOLD_MS, 0);
     }
 }

@@ -29,7 +29,9 @@ enum {
     HANDSHAKE_BATCH_STEPS = 3 * HANDSHAKE_BATCH_STARTS,
     /* For this long after a stall, no handshake begins on the server port if it has a crowd. */
     HANDSHAKE_HOLD_MS = 2000,
-    HANDSHAKE_CROWD = 32, /* That many waiting connections are a crowd. */
+    HANDSHAKE_HOLD_INTERVAL_MS = 15000, /* The shortest time from one hold to the next. */
+    /* That many waiting connections are a crowd. Fewer take less time than the hold would. */
+    HANDSHAKE_CROWD = 256,
 };
 
 enum handshake_port { HANDSHAKE_SERVER_PORT, HANDSHAKE_HTTPS, HANDSHAKE_PORTS };
@@ -52,6 +54,7 @@ struct handshake_list {
 struct handshake_queue {
     uv_idle_t idle;  /* Active while a handshake can advance. */
     uv_timer_t hold; /* Active for HANDSHAKE_HOLD_MS after a stall. */
+    uint64_t next_hold_ms;
     struct handshake_list starts[HANDSHAKE_PORTS], steps[HANDSHAKE_PORTS];
     size_t next_port;          /* The port that is offered the next batch. */
     bool accepted;             /* See handshake_queue_yield. */

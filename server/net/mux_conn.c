@@ -51,7 +51,7 @@ static void mux_conn_unpause(struct mux_conn *conn)
 {
     if (conn->paused) {
         conn->paused = false;
-        LIST_REMOVE(conn, paused_link);
+        TAILQ_REMOVE(&conn->owner->paused, conn, paused_link);
     }
 }
 
@@ -558,15 +558,19 @@ static bool mux_conn_times_out(struct mux_conn *conn, uint64_t waited_ms, uint64
 static void mux_conns_on_resume(uv_idle_t *idle)
 {
     struct mux_conns *conns = idle->data;
+    /* With long iterations, a fixed number would leave the last peers unread until they give up. */
+    const uint64_t waited_ms = duration_since_ms(conns->resumed_ms, uv_now(conns->loop));
+    const uint64_t count = min_u64(MUX_CONN_RESUMES + 2 * waited_ms, MUX_CONN_RESUMES_MAX);
 
-    for (size_t i = 0; i < MUX_CONN_RESUMES && !LIST_EMPTY(&conns->paused); i++) {
-        struct mux_conn *conn = LIST_FIRST(&conns->paused);
+    conns->resumed_ms = uv_now(conns->loop);
+    for (uint64_t i = 0; i < count && !TAILQ_EMPTY(&conns->paused); i++) {
+        struct mux_conn *conn = TAILQ_FIRST(&conns->paused);
 
         mux_conn_unpause(conn);
         mux_conn_set_status(conn, conn->next_status);
         mux_conn_read_again(conn);
     }
-    if (LIST_EMPTY(&conns->paused)) {
+    if (TAILQ_EMPTY(&conns->paused)) {
         (void)uv_idle_stop(idle); /* Cannot fail. */
     }
 }
@@ -579,7 +583,8 @@ static void mux_conn_pause_if_yielding(struct mux_conn *conn)
     }
     conn->paused = true;
     conn->next_status = conn->status;
-    LIST_INSERT_HEAD(&conn->owner->paused, conn, paused_link);
+    TAILQ_INSERT_TAIL(&conn->owner->paused, conn, paused_link);
+    conn->owner->resumed_ms = uv_now(conn->owner->loop);
     stream_read_stop(&conn->stream);
     (void)uv_idle_start(&conn->owner->resume, mux_conns_on_resume); /* Cannot fail. */
 }
@@ -660,7 +665,7 @@ void mux_conns_tick(struct mux_conns *conns, uint64_t interval_ms)
 
 bool mux_conns_have_paused(const struct mux_conns *conns)
 {
-    return !LIST_EMPTY(&conns->paused);
+    return !TAILQ_EMPTY(&conns->paused);
 }
 
 static void mux_conns_on_prepare(uv_prepare_t *prepare)
@@ -686,7 +691,7 @@ void mux_conns_init(struct mux_conns *conns, uv_loop_t *loop)
     conns->loop = loop;
     LIST_INIT(&conns->all);
     TAILQ_INIT(&conns->due);
-    LIST_INIT(&conns->paused);
+    TAILQ_INIT(&conns->paused);
     (void)uv_prepare_init(loop, &conns->prepare); /* None of these calls can fail. */
     (void)uv_idle_init(loop, &conns->resume);
     (void)uv_timer_init(loop, &conns->timer);

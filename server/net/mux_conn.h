@@ -47,7 +47,9 @@ enum {
     /* Replaces the last two timeouts if the peer's host acknowledges everything, and the owner
      * wants to wait (mux_conn_handlers.waits). */
     MUX_CONN_STALLED_MS = 10000,
-    MUX_CONN_RESUMES = 4, /* Number of paused connections that resume in one iteration. */
+    /* Number of paused connections that resume in a short iteration, and in a long one. */
+    MUX_CONN_RESUMES = 4,
+    MUX_CONN_RESUMES_MAX = 128,
 };
 
 struct mux_conn;
@@ -71,7 +73,8 @@ struct mux_conns {
     uint64_t tick_ms; /* When the timer last fired. */
     LIST_HEAD(, mux_conn) all;
     TAILQ_HEAD(, mux_conn) due;
-    LIST_HEAD(, mux_conn) paused;
+    TAILQ_HEAD(, mux_conn) paused;
+    uint64_t resumed_ms; /* When a connection was last paused or resumed. */
     unsigned handles;
     bool closing;
     void (*on_closed)(struct mux_conns *conns);

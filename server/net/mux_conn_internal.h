@@ -22,7 +22,7 @@ struct mux_conn {
     LIST_ENTRY(mux_conn) entry;
     TAILQ_ENTRY(mux_conn) queue_link;
     bool due; /* The connection has deferred work and is queued for it in the list owner->due. */
-    LIST_ENTRY(mux_conn) paused_link;
+    TAILQ_ENTRY(mux_conn) paused_link;
     bool paused; /* The connection is in owner->paused. It is not read, and gets no new status. */
     enum mux_conn_state state;
     /* The owner's callbacks, or NULL once none of them may be called any more. */

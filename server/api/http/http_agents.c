@@ -410,12 +410,26 @@ static bool agent_may_have_session(const struct http_agent *agent)
     return store_read_end(&txn) != STORE_OK || has_session;
 }
 
-/* After a stall, the hosts with a session go first, because Patroni may be about to give up. */
+static bool agent_is_server(const struct http_agent *agent)
+{
+    struct consensus_peer peers[RAFT_SERVERS_MAX];
+    const size_t count = consensus_peers(agent->http->options.consensus, peers, RAFT_SERVERS_MAX);
+
+    for (size_t i = 0; i < count; i++) {
+        if (strcmp(peers[i].name, agent->node) == 0) {
+            return true;
+        }
+    }
+    return agent->remote;
+}
+
+/* After a stall, the hosts with a session go first, because Patroni may be about to give up. So do
+ * the servers, which may relay its requests. */
 static bool agent_yields(struct mux_conn *mux_conn)
 {
     const struct http_agent *agent = mux_conn_context(mux_conn);
 
-    return !agent->remote && !agent_may_have_session(agent);
+    return !agent_is_server(agent) && !agent_may_have_session(agent);
 }
 
 /* An agent that announces that it is going away closes the connection itself. */

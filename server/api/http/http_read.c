@@ -8,7 +8,7 @@
  * When a change wakes the request, the store has just applied that change, so it can be read
  * without asking the consensus module again (http_queue.c schedules the read). When the wait
  * time expires instead, the consensus module is asked again, because this server may have lost its
- * quorum in the meantime. */
+ * quorum in the meantime. A fence's watch asks only before it responds (read_parks_first). */
 
 #include <assert.h>
 #include <string.h>
@@ -655,7 +655,12 @@ void http_read_abandon(struct http_request *request)
 {
     struct http_request_private *private = request->private;
 
-    if (private->phase == HTTP_PHASE_PARKED) {
+    if (private->phase == HTTP_PHASE_PARKED && private->unconfirmed) {
+        /* It has no result that was ever current, and the fence should ask another server. */
+        http_read_unwatch(request);
+        http_request_set_phase(request, HTTP_PHASE_READ);
+        read_on_fresh(request, CONSENSUS_ENOLEADER, &(struct consensus_freshness){0});
+    } else if (private->phase == HTTP_PHASE_PARKED) {
         read_end_wait(request, true);
     } else if (private->phase == HTTP_PHASE_READ) {
         consensus_read_cancel(request->conn->http->options.consensus, &private->wait.read);

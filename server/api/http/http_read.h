@@ -16,8 +16,8 @@ void http_read_cancel(struct http_request *request);
  * expired or the server is shutting down. */
 void http_read_expire(struct http_request *request);
 /* Ends a read that is waiting, and does nothing to any other request. A blocking query responds
- * with the local result, which was current when the query began. A read that is still waiting for
- * the leader fails with "No cluster leader". */
+ * with the local result, which was current when the query began. A read that the leader has not
+ * confirmed fails with "No cluster leader". */
 void http_read_abandon(struct http_request *request);
 
 /* Registers the watches that wake this blocking query when its keys in the store change. Returns

@@ -134,6 +134,7 @@ static int open_core(struct consensus *consensus, const struct raft_state *state
     uv_update_time(consensus->options.loop);
     raft_free(consensus->raft);
     consensus->raft = NULL;
+    consensus_agents_forget_servers(consensus);
     const int rc = raft_new(&options, state, consensus_now_ms(consensus), &consensus->raft);
     if (rc != RAFT_OK) {
         return errmsg_set(err, STORE_ENOMEM, "cannot start Raft: %s", raft_strerror(rc));

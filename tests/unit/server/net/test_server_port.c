@@ -336,6 +336,8 @@ static void test_after_a_stall_a_crowd_waits_but_a_server_does_not(void **state)
     while (stage_count(fixture, GUEST_HANDSHAKE) < HANDSHAKE_CROWD) {
         iterate(fixture);
     }
+    port_note_stall(fixture->port); /* Repeated stalls must not keep the agents out. */
+    assert_false(uv_is_active((uv_handle_t *)&fixture->queue.hold));
 }
 
 static void test_after_a_stall_a_few_connections_do_not_wait(void **state)

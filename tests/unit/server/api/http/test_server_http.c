@@ -11,6 +11,7 @@
 
 #include <sys/resource.h>
 
+#include "server/api/http/http_read.h"
 #include "tests/unit/support/http_client.h"
 #include "tests/unit/support/unit.h"
 
@@ -661,6 +662,24 @@ static void test_the_watch_of_a_fence_is_confirmed_before_every_response(void **
     }
 }
 
+static void test_an_abandoned_watch_of_a_fence_fails_at_once(void **state)
+{
+    struct http_fixture *fixture = *state;
+    struct client client;
+
+    http_fixture_put_text(fixture, "k/a", "1");
+    fixture->consensus.hold = true;
+    client_open(fixture, &client);
+    client_send(fixture, &client,
+                "GET /v1/kv/k/?recurse&consistent&index=2&wait=600s HTTP/1.1\r\nHost: x\r\n"
+                "User-Agent: Patroni/fence\r\n\r\n");
+    step_until(fixture, watch_table_count(fixture->server.watches) == 1);
+    http_read_abandon(&fixture->server.http->conns->request);
+    client_expect(fixture, &client, "No cluster leader", 1);
+    assert_int_equal(watch_table_count(fixture->server.watches), 0);
+    client_close(&client);
+}
+
 /* When a blocking query times out, its data is not necessarily still current. A server that lost
  * its leader during the wait must return an error. */
 static void test_a_wait_that_ends_without_a_leader_is_an_error(void **state)
@@ -794,6 +813,7 @@ int main(int argc, char **argv)
         TEST(test_an_abandoned_read_is_cancelled),
         TEST(test_without_a_leader_only_stale_reads_succeed),
         TEST(test_the_watch_of_a_fence_is_confirmed_before_every_response),
+        TEST(test_an_abandoned_watch_of_a_fence_fails_at_once),
         TEST(test_a_wait_that_ends_without_a_leader_is_an_error),
         TEST(test_a_large_response_arrives_whole),
         TEST(test_draining_finishes_pending_requests_and_closes),

@@ -295,8 +295,8 @@ static void queries_are_served_singly_at_the_limit_on_memory(void **state)
 
 /* Sends a query as if an agent that has the body `base_id` had relayed it, and changes the key.
  * Returns the delta of the response. */
-static struct http_delta delta_after_change(struct http_fixture *fixture, unsigned path,
-                                            uint64_t base_id, const char *value)
+static struct http_delta delta_with(struct http_fixture *fixture, const char *headers,
+                                    unsigned path, uint64_t base_id, const char *value)
 {
     struct http_delta delta;
     struct client client;
@@ -306,7 +306,7 @@ static struct http_delta delta_after_change(struct http_fixture *fixture, unsign
     listing.stalls = true;
     (void)snprintf(target, sizeof(target), "test/%u?index=1", path);
     put(fixture, "k", value);
-    struct http_conn *conn = query(fixture, &client, target);
+    struct http_conn *conn = query_from(fixture, &client, "127.0.0.1", target, headers);
 
     conn->private.takes_delta = true;
     conn->private.base_id = base_id;
@@ -317,6 +317,28 @@ static struct http_delta delta_after_change(struct http_fixture *fixture, unsign
     client_close(&client);
     assert_in_range(fixture->server.http->sharing.kept.bytes, 1, HTTP_KEPT_BYTES_MAX);
     return delta;
+}
+
+static struct http_delta delta_after_change(struct http_fixture *fixture, unsigned path,
+                                            uint64_t base_id, const char *value)
+{
+    return delta_with(fixture, "", path, base_id, value);
+}
+
+/* The lengths in a delta would reveal something about a body that the token may not read. */
+static void the_body_of_another_token_is_no_base(void **state)
+{
+    static char value[400 * 1000];
+
+    memset(value, 'a', sizeof(value) - 1);
+    http_fixture_deny(*state, SECRET);
+    const uint64_t secret = delta_with(*state, TOKEN, 0, 0, value).id;
+
+    value[1000]++;
+    assert_int_equal(delta_with(*state, TOKEN, 0, secret, value).prefix, 1000);
+    const struct http_delta delta = delta_with(*state, "", 0, secret, value);
+
+    assert_int_equal(delta.prefix + delta.suffix, 0);
 }
 
 static void a_base_must_be_a_recent_body_of_the_same_query(void **state)
@@ -533,6 +555,7 @@ int main(int argc, char **argv)
         TEST(all_equal_queries_with_an_index_from_before_a_restore_return),
         TEST(clients_that_disconnect_or_stall_hold_up_no_other),
         TEST(queries_are_served_singly_at_the_limit_on_memory),
+        TEST(the_body_of_another_token_is_no_base),
         TEST(a_base_must_be_a_recent_body_of_the_same_query),
         TEST(a_held_read_never_gets_the_response_of_one_that_was_not_held),
         TEST(the_peers_alternate),

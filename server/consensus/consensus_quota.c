@@ -22,11 +22,10 @@ enum {
 struct consensus_quota {
     struct hash_link link;
     uint64_t sender;
-    size_t writes;       /* the sender's proposals on this server, including those that are held */
-    uint64_t cost_us;    /* the work of those that were admitted */
-    uint64_t floor_us;   /* the lowest estimate, after a write has cost far more than expected */
-    uint64_t held_pass;  /* the last pass that has left one of them held */
-    uint64_t applied_ms; /* when one of them was last applied */
+    size_t writes;      /* the sender's proposals on this server, including those that are held */
+    uint64_t cost_us;   /* the work of those that were admitted */
+    uint64_t floor_us;  /* the lowest estimate, after a write has cost far more than expected */
+    uint64_t held_pass; /* the last pass that has left one of them held */
 };
 
 uint64_t consensus_sender(const struct caller *caller, bool claims_patroni)
@@ -147,15 +146,23 @@ static struct consensus_quota *quota_obtain(struct hash_table *senders, uint64_t
 
 void consensus_quota_hold(struct consensus *consensus, struct consensus_proposal *proposal)
 {
+    const uint64_t timeout_ms = consensus->options.rpc_hold_timeout_ms;
+    uint64_t extra_ms = (QUOTA_TIMEOUTS_MAX - 1) * timeout_ms;
+
     assert(proposal->state == PROPOSAL_UNLISTED);
     assert(proposal->quota == NULL);
+    if (proposal->from != 0) {
+        /* The follower gives up after CONSENSUS_COMMIT_MS, and then does not know the outcome. A
+         * refusal, or the commit, must come one timeout before that. */
+        extra_ms =
+            min_u64(extra_ms, CONSENSUS_COMMIT_MS - min_u64(2 * timeout_ms, CONSENSUS_COMMIT_MS));
+    }
     if (proposal->sender != 0) {
         proposal->quota = quota_obtain(&consensus->quotas.senders, proposal->sender);
         proposal->quota->writes++;
     }
     proposal->state = PROPOSAL_HELD;
-    proposal->restart_ms_max = proposal->start_ms + (uint64_t)(QUOTA_TIMEOUTS_MAX - 1) *
-                                                        consensus->options.rpc_hold_timeout_ms;
+    proposal->restart_ms_max = proposal->start_ms + extra_ms;
     TAILQ_INSERT_TAIL(&consensus->quotas.held, proposal, entry);
 }
 
@@ -178,9 +185,6 @@ void consensus_quota_end(struct consensus *consensus, struct consensus_proposal 
     }
     assert(quota->cost_us >= proposal->cost_us);
     quota->cost_us -= proposal->cost_us;
-    if (proposal->term != 0 && proposal->index <= consensus->apply.index) {
-        quota->applied_ms = consensus_now_ms(consensus);
-    }
     quota->floor_us -= (quota->floor_us + 15) / 16;
     if (quota_us_from_cost(proposal->result.cost) > 2 * proposal->cost_us) {
         quota->floor_us = max_u64(quota->floor_us, quota_us_from_cost(proposal->result.cost));
@@ -192,6 +196,14 @@ void consensus_quota_end(struct consensus *consensus, struct consensus_proposal 
         free(quota);
     } else if (!TAILQ_EMPTY(&consensus->quotas.held)) {
         consensus_wake(consensus);
+    }
+}
+
+void consensus_quota_applied(struct consensus *consensus)
+{
+    if (!TAILQ_EMPTY(&consensus->quotas.held)) {
+        consensus->quotas.applied_ms = consensus_now_ms(consensus);
+        consensus_wake(consensus); /* The leader's backlog has become smaller. */
     }
 }
 
@@ -229,8 +241,8 @@ void consensus_quota_admit(struct consensus *consensus, struct consensus_proposa
 
         next = TAILQ_NEXT(proposal, entry);
         bytes += consensus_write_bytes(proposal);
-        if (quota != NULL && quota->applied_ms > proposal->start_ms) {
-            proposal->start_ms = min_u64(quota->applied_ms, proposal->restart_ms_max);
+        if (consensus->quotas.applied_ms > proposal->start_ms) {
+            proposal->start_ms = min_u64(consensus->quotas.applied_ms, proposal->restart_ms_max);
         }
         if (quota_admits(consensus, proposal)) {
             const uint64_t cost_us = proposal->cost_us;

@@ -7,11 +7,12 @@
  *
  * 1. On each server, a sender has a quota of the work that is in progress. A sender without a write
  *    in progress never waits for its quota. That protects Patroni without having to recognize it.
- *    Each write that is applied restarts the timeout of its sender's held ones, so a heavy writer
- *    is slowed down, and not refused.
  * 2. The leader admits costly writes in the order of their arrival, and only while little of such
  *    work is unapplied. This bounds a sender that uses all servers at once. Writes that have waited
  *    for a slow entry (consensus_pass.c) reach the log before it admits another.
+ *
+ * Each entry that is applied restarts the timeout of the held writes, so heavy writers are slowed
+ * down, and not refused.
  *
  * Work is measured by an estimate of the time to apply a command, in microseconds. It decides only
  * when a command is proposed. The servers' own writes are never held. */
@@ -43,6 +44,7 @@ struct consensus_quotas {
     struct hash_table senders;       /* a struct consensus_quota for each sender with a write */
     struct consensus_proposals held; /* in the order of arrival */
     uint64_t passes;                 /* the number of calls of consensus_quota_admit */
+    uint64_t applied_ms;             /* when an entry was last applied while a write was held */
     /* New work joins `newer`, so that a steady stream does not postpone the end of `older`. */
     struct consensus_backlog older, newer;
 };
@@ -57,6 +59,8 @@ void consensus_quota_hold(struct consensus *consensus, struct consensus_proposal
 void consensus_quota_take(struct consensus *consensus, struct consensus_proposal *proposal);
 /* Returns the proposal's work to its sender's quota. Does nothing if it belongs to none. */
 void consensus_quota_end(struct consensus *consensus, struct consensus_proposal *proposal);
+/* Call this when entries have been applied. */
+void consensus_quota_applied(struct consensus *consensus);
 /* Moves the held proposals that may proceed to `admitted`. If the others exceed the memory for
  * waiting writes, moves the newest to `refused`. */
 void consensus_quota_admit(struct consensus *consensus, struct consensus_proposals *admitted,

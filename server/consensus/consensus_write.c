@@ -324,9 +324,7 @@ void consensus_write_skipped(struct consensus *consensus, raft_index last)
 
 void consensus_write_complete(struct consensus *consensus)
 {
-    if (!TAILQ_EMPTY(&consensus->quotas.held)) {
-        consensus_wake(consensus); /* The leader's backlog has become smaller. */
-    }
+    consensus_quota_applied(consensus);
     while (!TAILQ_EMPTY(&consensus->writes.completed)) {
         struct consensus_proposal *proposal = TAILQ_FIRST(&consensus->writes.completed);
 

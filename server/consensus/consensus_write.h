@@ -63,7 +63,7 @@ struct consensus_proposal {
     uint64_t cost_us; /* the last estimate of the work, which the quota counts after admission */
     raft_id from;     /* the follower that has forwarded the command as `request`, or 0 */
     uint64_t start_ms;
-    uint64_t restart_ms_max; /* PROPOSAL_HELD: the sender's progress moves start_ms up to this */
+    uint64_t restart_ms_max; /* PROPOSAL_HELD: the log's progress moves start_ms up to this */
     uint64_t start_ns;       /* uv_hrtime at the start, for metrics */
     bool malformed;          /* command_valid rejected the command */
     bool batched; /* the command was forwarded to the leader in one message with other commands */

@@ -13,6 +13,7 @@
 #include "server/base/random.h"
 #include "server/base/usage.h"
 #include "server/consensus/consensus_acl.h"
+#include "server/consensus/consensus_agents.h"
 #include "server/consensus/consensus_apply.h"
 #include "server/consensus/consensus_internal.h"
 #include "server/consensus/consensus_journal.h"

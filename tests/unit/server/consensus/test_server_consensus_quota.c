@@ -12,6 +12,8 @@ enum { FLOODER = 1, PATRONI = 2, WRITES_MAX = 30000, TREE_KEYS = 2048 };
 
 /* The sender of a server's own writes, which a follower forwards without a limit. */
 enum { UNLIMITED = 0 };
+/* In a flood, this gives each write a sender of its own. */
+enum { CROWD = 3 };
 
 struct write {
     struct cluster *cluster;
@@ -19,6 +21,7 @@ struct write {
     unsigned responses;
     enum consensus_error error;
     raft_index index;
+    uint64_t end_ms;
 };
 
 static struct write writes[WRITES_MAX];
@@ -31,6 +34,7 @@ static void on_written(void *context, enum consensus_error error,
 
     write->responses++;
     write->error = error;
+    write->end_ms = uv_now(&write->cluster->loop);
     write->index = error == CONSENSUS_OK ? result->index : 0;
     write->cluster->open--;
 }
@@ -85,7 +89,8 @@ static void flood(struct cluster *cluster, uint64_t sender, bool costly, size_t 
     for (write_count = 0; write_count < count; write_count++) {
         const int offset = sender == UNLIMITED ? 1 + rand_r(seed) % 2 : rand_r(seed) % 3;
 
-        submit(cluster, (leader + offset) % VIRTUAL_SERVERS, sender, costly, &writes[write_count]);
+        submit(cluster, (leader + offset) % VIRTUAL_SERVERS,
+               sender == CROWD ? CROWD + write_count : sender, costly, &writes[write_count]);
     }
 }
 
@@ -190,26 +195,33 @@ static void a_write_waits_for_only_one_slow_entry(void **state)
     virtual_cluster_free(cluster);
 }
 
+enum { HOLD_MS = 500 };
+
 static void hold_briefly(struct consensus_options *options)
 {
-    options->rpc_hold_timeout_ms = 500;
+    options->rpc_hold_timeout_ms = HOLD_MS;
 }
 
+/* While the log advances, a write may wait for several timeouts, wherever it has come from. */
 static void a_write_that_is_held_for_too_long_is_refused_as_busy(void **state)
 {
+    static const uint64_t senders[] = {UNLIMITED, FLOODER, CROWD};
     struct cluster *cluster = cluster_with_tree(hold_briefly);
     unsigned seed = 1;
 
     (void)state;
-    for (uint64_t sender = UNLIMITED; sender <= FLOODER; sender++) {
-        size_t refused = 0;
+    for (size_t row = 0; row < ARRAY_COUNT(senders); row++) {
+        const uint64_t late_ms = uv_now(&cluster->loop) + 3 * (uint64_t)HOLD_MS;
+        size_t refused = 0, late = 0;
 
-        flood(cluster, sender, true, 600, &seed);
+        flood(cluster, senders[row], true, 1500, &seed);
         cluster_wait(cluster, all_have_responses);
         for (size_t i = 0; i < write_count; i++) {
             assert_true(writes[i].error == CONSENSUS_OK || writes[i].error == CONSENSUS_EBUSY);
             refused += writes[i].error == CONSENSUS_EBUSY;
+            late += writes[i].error == CONSENSUS_OK && writes[i].end_ms > late_ms;
         }
+        assert_true(late > 0);
         assert_in_range(refused, 1, write_count - 1);
         expect_no_quota(cluster);
     }

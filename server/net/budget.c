@@ -210,5 +210,5 @@ bool budget_pool_is_full(enum budget_pool pool, size_t bytes)
 size_t budget_client_bytes(void)
 {
     return requests_total[false] + requests_total[true] + pools[BUDGET_CONNS] +
-           pools[BUDGET_SHARED];
+           pools[BUDGET_SHARED] + pools[BUDGET_RELAYED];
 }

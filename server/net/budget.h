@@ -64,6 +64,9 @@ enum budget_action { BUDGET_REFUSE, BUDGET_DELAY, BUDGET_EVICT, BUDGET_CLOSE, BU
 enum budget_pool {
     BUDGET_CONNS,  /* The connections without a credential. The oldest are closed. */
     BUDGET_SHARED, /* Shared and kept responses. The least recently used are freed. */
+    /* What servers have sent for clients that have not read it yet. http_relay_reserve bounds it.
+     */
+    BUDGET_RELAYED,
     BUDGET_POOLS,
 };
 
@@ -110,7 +113,8 @@ void budget_release(struct budget_charge *charge);
 
 /* Changes an object's part of the pool, which it remembers in `*counted`, to `bytes`. */
 void budget_pool_set(enum budget_pool pool, size_t *counted, size_t bytes);
-/* Returns true if the pool's owner must reclaim memory before it takes `bytes` more. */
+/* Returns true if the pool's owner must reclaim memory before it takes `bytes` more. It does not
+ * apply to BUDGET_RELAYED. */
 bool budget_pool_is_full(enum budget_pool pool, size_t bytes);
 /* Returns the bytes of all charges and pools, except those of links. */
 size_t budget_client_bytes(void);

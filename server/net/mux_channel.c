@@ -56,6 +56,14 @@ static void channel_init(struct mux_conn *conn, struct stream *stream,
     conn->stream_count++;
 }
 
+/* Enters the buffers of an outgoing connection into the account. */
+static void mux_conn_count_held(struct mux_conn *conn)
+{
+    if (conn->held_charge.budget == NULL) {
+        budget_pool_set(BUDGET_RELAYED, &conn->pooled_bytes, conn->held_charge.bytes);
+    }
+}
+
 static void channel_free_held(struct stream *stream, struct buffer *held)
 {
     if (held != NULL) {
@@ -63,6 +71,7 @@ static void channel_free_held(struct stream *stream, struct buffer *held)
 
         stream->mux_conn->held_bytes -= held->size;
         budget_force(charge, charge->bytes - held->capacity);
+        mux_conn_count_held(stream->mux_conn);
         buffer_deinit(held);
         free(held);
     }
@@ -225,6 +234,7 @@ static void channel_hold(struct stream *stream, struct slice bytes)
     }
     buffer_append_slice(channel->held, bytes);
     stream->mux_conn->held_bytes += bytes.size;
+    mux_conn_count_held(stream->mux_conn);
 }
 
 static void channel_feed_held(struct stream *stream)

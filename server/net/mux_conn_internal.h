@@ -49,11 +49,12 @@ struct mux_conn {
     uint32_t status;      /* The value that every ping carries; see mux_conn_set_status. */
     uint32_t next_status; /* The value that replaces it when the connection resumes. */
     struct budget_charge held_charge; /* The capacity of the buffers that held_bytes counts. */
-    struct budget_charge out_charge;  /* The unsent output. */
-    size_t iteration_bytes; /* Bytes read since the connection's deferred work last ran. */
-    uint64_t since_ms;      /* When the current state was entered. */
-    uint64_t heard_ms;      /* When data last arrived. */
-    uint64_t pinged_ms;     /* When the unanswered ping was sent, or 0 if there is none. */
+    size_t pooled_bytes; /* That capacity in BUDGET_RELAYED, if no peer is charged for it. */
+    struct budget_charge out_charge; /* The unsent output. */
+    size_t iteration_bytes;          /* Bytes read since the connection's deferred work last ran. */
+    uint64_t since_ms;               /* When the current state was entered. */
+    uint64_t heard_ms;               /* When data last arrived. */
+    uint64_t pinged_ms;              /* When the unanswered ping was sent, or 0 if there is none. */
 };
 
 /* Schedules the connection for processing before the event loop next blocks. */

@@ -91,7 +91,7 @@ bool http_room_is_overdue(struct http_request *request);
 void http_room_fail(struct http_request *request);
 /* Reports that memory is short, which may close any connection that does not read. */
 void http_room_evict(struct http_server *http);
-/* Ends the wait, if there is one, because the request has ended. */
+/* Ends the wait, if there is one, because the request has its response or has ended. */
 void http_room_leave(struct http_request *request);
 
 /* --- http_browser.c --- */

@@ -412,8 +412,9 @@ static bool agent_may_have_session(const struct http_agent *agent)
 
 static bool agent_is_server(const struct http_agent *agent)
 {
-    struct consensus_peer peers[RAFT_SERVERS_MAX];
-    const size_t count = consensus_peers(agent->http->options.consensus, peers, RAFT_SERVERS_MAX);
+    struct consensus_peer peers[CONSENSUS_HEALTH_MAX];
+    const size_t count =
+        consensus_peers(agent->http->options.consensus, peers, CONSENSUS_HEALTH_MAX);
 
     for (size_t i = 0; i < count; i++) {
         if (strcmp(peers[i].name, agent->node) == 0) {

@@ -103,9 +103,10 @@ enum {
      * listing leaves more, so that a slow client does not stop its peer's other reads. */
     HTTP_READS_SPARE_BYTES = 24 * 1024 * 1024,
     HTTP_CHUNKS_SPARE_BYTES = 32 * 1024 * 1024,
-    /* A stalled client is closed once that rest has not fitted for this long, or for
-     * HTTP_CHUNKS_STALL_MS while other listings are waiting for a snapshot. */
-    HTTP_CHUNKS_STARVED_MS = 30 * 1000,
+    /* Even a client that reads is closed once that rest has not fitted for this long, or for
+     * HTTP_CHUNKS_STALL_MS while other listings are waiting for a snapshot. One that does not read
+     * is evicted or times out much sooner. */
+    HTTP_CHUNKS_STARVED_MS = 10 * 60 * 1000,
 };
 
 /* The limit for a body that is not kept in memory. The free disk space bounds a spooled body. The

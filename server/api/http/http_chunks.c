@@ -265,6 +265,7 @@ static bool chunks_parks(struct http_chunks *chunks, uint64_t index)
     chunks_free(chunks);
     http_shared_publish(request, &(struct http_read_result){.index = index}, NULL);
     if (request->private->changed) {
+        request->private->starved_ms = 0; /* The read has had its turn. */
         http_read_repeat(request);
         return true;
     }
@@ -422,6 +423,8 @@ bool http_chunks_body(struct http_request *request, int status, const char *cont
     chunks->state = HTTP_CHUNKS_SEND;
     chunks->chunk.done = true;
     chunks->whole = http_body_ref(body);
+    /* An error can end a wait for memory, whose list uses the same link as the stream's steps. */
+    http_room_leave(request);
     chunks_attach(chunks);
     /* The stream completes the response from here on, so the handler need not be told if the client
      * disconnects. */

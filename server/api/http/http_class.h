@@ -34,7 +34,7 @@ struct class_limits {
     bool anonymous;       /* Its memory is in the part for clients without a credential. */
     unsigned spare_conns; /* For each address, beyond the quotas of connections. */
     bool own_quotas;      /* It has Patroni's request rates, and its quotas of writes and syncs. */
-    bool waits;           /* A read waits if there is no memory for its response. */
+    bool waits;           /* A read waits for memory, and may be closed to free some. */
     bool reads_first;     /* A read has Patroni's queue. */
     bool lists_first;     /* A listing waits for no other client's, and has spare snapshots. */
 };

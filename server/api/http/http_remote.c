@@ -83,10 +83,14 @@ struct upstream *http_remote_upstream(const struct http_request *request, struct
 bool http_remote_admit(struct http_request *request, const struct upstream *upstream,
                        struct slice datacenter, bool has_body)
 {
+    const struct budget_charge *charge = &request->conn->charge;
     char name[ROUTER_NAME_BYTES_MAX + 1] = "";
 
+    /* Other programs on Patroni's host must not get its writes refused. It streams no body. */
     if (upstream_exchange_count(upstream) < ROUTER_CLIENT_REQUESTS_MAX &&
-        (!has_body || !budget_is_crowded(&request->conn->charge))) {
+        (!has_body || !budget_is_crowded(charge) ||
+         (http_has_own_quotas(request) && request->body.size > 0 &&
+          budget_fits(charge, request->body.size)))) {
         return true;
     }
     (void)slice_copy_text(datacenter, name, sizeof(name)); /* The name of a known one fits. */

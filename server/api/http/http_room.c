@@ -24,6 +24,9 @@ enum {
     ROOM_EVICT_TICK_MS = 250,
     ROOM_STALLS_PER_TIMEOUT =
         6, /* A client has stalled after this fraction of the write timeout. */
+    /* A channel gets this many times as long. It shows progress only with a window update, and its
+     * agent, which sees more, closes a stopped client itself. */
+    ROOM_CHANNEL_STALLS = 4,
     ROOM_WAIT_TIMEOUTS_MAX = 2,
 };
 
@@ -90,7 +93,10 @@ static bool room_is_stalled(const struct http_server *http, struct http_unread *
         unread->mark = mark;
         unread->since_ms = uv_now(http->loop);
     }
-    return uv_now(http->loop) - unread->since_ms >= room_timeout_ms(http) / ROOM_STALLS_PER_TIMEOUT;
+    const uint64_t stalls = socket->mux_conn != NULL ? ROOM_CHANNEL_STALLS : 1;
+
+    return uv_now(http->loop) - unread->since_ms >=
+           stalls * room_timeout_ms(http) / ROOM_STALLS_PER_TIMEOUT;
 }
 
 /* Returns the memory of the response that the connection is sending. */
@@ -118,7 +124,7 @@ static bool room_conn_is_stalled(struct http_conn *conn)
 }
 
 /* An HTTP/2 connection is closed as a whole, or its other streams would take the memory next. A
- * connection stays if its peer has little memory, and lacks none. */
+ * connection stays if its peer has little memory, and lacks none. So does one of Patroni's. */
 void http_room_evict(struct http_server *http)
 {
     struct http_conn *victim = NULL;
@@ -133,7 +139,8 @@ void http_room_evict(struct http_server *http)
 
         if (conn->h2 != NULL) {
             conn->h2->unread.bytes += bytes;
-        } else if (bytes > 0 && room_conn_is_stalled(conn) && bytes > most &&
+        } else if (bytes > 0 && http_limits_of(conn)->waits && room_conn_is_stalled(conn) &&
+                   bytes > most &&
                    (budget_is_crowded(&conn->charge) ||
                     (conn->client != NULL && conn->client->room_waiters > 0))) {
             victim = conn;
@@ -175,6 +182,11 @@ void http_room_fail(struct http_request *request)
     struct http_conn *conn = request->conn;
 
     http_conn_enter(conn);
+    if (request->private->relay != NULL) {
+        /* A compressed error can take several steps, during which the server must not respond. */
+        request->on_free(request);
+        request->on_free = request->on_cancel = NULL;
+    }
     http_request_set_phase(request, HTTP_PHASE_HANDLER);
     request->private->headers.size = 0;
     http_reply_error(request, http_overload_status(request, 503),

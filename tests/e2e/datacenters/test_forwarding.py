@@ -268,8 +268,14 @@ def test_the_requests_that_wait_for_a_datacenter_are_limited(sites):
         wait_for("the limit on requests", lambda: write() == refusal, 30)
         assert here.put("local", "x") and lookup(here, "spared.service.dc2") == ["10.2.0.5"]
     wait_for("room for requests", lambda: write() == (200, b"true"), 30)
-    with hold(128 + 1, b"PUT /v1/kv/slow?dc=dc2 HTTP/1.1\r\nTransfer-Encoding: chunked"):
-        # The bodies count against the memory of their sender, so only that is refused.
+    with hold(128 + 1, b"PUT /v1/kv/slow?dc=dc2 HTTP/1.1\r\nTransfer-Encoding: chunked") as link:
+        request = (
+            b"\x04\x7f\0\0\1PUT /v1/kv/leader?dc=dc2 HTTP/1.1\r\nHost: x\r\n"
+            b"User-Agent: Patroni/4\r\nContent-Length: 1\r\n\r\nx"
+        )
+        link.sendall(struct.pack(">BBHII", 0, 0, 1, 1001, len(request)) + request)
+        wait_for("Patroni's write", lambda: there.request("GET", "/v1/kv/leader")[0] == 200, 30)
+        # The bodies count against the memory of their sender, so no other is refused.
         assert write() == (200, b"true")
         assert here.put("local", "x") and here.get_json("/v1/kv/limited?dc=dc2")
 

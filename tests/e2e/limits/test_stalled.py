@@ -3,6 +3,7 @@ import contextlib
 import http.client
 import os
 import socket
+import time
 
 from budgets import peak_mib
 from harness import Site, setting_up, wait_for
@@ -66,3 +67,35 @@ def test_the_listings_of_stalled_clients_count_against_their_address():
         assert read(server, "/v1/kv/large/?recurse") == (200, size)
         stack.close()
         wait_for("the memory to be free", lambda: server.gauge("http.client_bytes") < MIB, 60)
+
+
+def test_slow_readers_behind_an_agent_get_listings_that_do_not_fit():
+    """The server sees none of their progress, because the agent's buffers hide it."""
+    with Site(1) as site, contextlib.ExitStack() as stack:
+        server, responses, sizes = site.servers[0], [], [0, 0]
+        with setting_up():
+            agent = site.start_agent()
+            for number in range(70):
+                server.store("large/%d" % number, os.urandom(500_000))
+            size = read(server, "/v1/kv/large/?recurse")[1]
+        for _ in sizes:
+            link = http.client.HTTPConnection(*agent.endpoint(), 120)
+            stack.enter_context(contextlib.closing(link)).request("GET", "/v1/kv/large/?recurse")
+            responses.append(link.getresponse())
+
+        def read_some(count):
+            for number, response in enumerate(responses):
+                sizes[number] += len(response.read(count))
+
+        def is_crowded():
+            read_some(1024)
+            return server.gauge("http.client_bytes") > 60 * MIB
+
+        wait_for("the copies", is_crowded, 60)
+        assert agent.gauge("http.client_bytes") > 200_000, "the account lacks what the link holds"
+        for _ in range(70):  # longer than a direct client may read nothing
+            read_some(1024)
+            time.sleep(0.1)
+        for _ in range(size // MIB + 1):
+            read_some(MIB)
+        assert sizes == [size, size]

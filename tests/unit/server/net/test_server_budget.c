@@ -110,14 +110,14 @@ static void anonymous_clients_leave_the_rest_to_the_others(void **state)
 
 static void the_pools_yield_to_requests_but_keep_a_quarter(void **state)
 {
-    static const size_t sizes[BUDGET_POOLS] = {BUDGET_CONNS_BYTES_MAX, BUDGET_SHARED_BYTES_MAX};
+    static const size_t sizes[] = {BUDGET_CONNS_BYTES_MAX, BUDGET_SHARED_BYTES_MAX};
     size_t counted[BUDGET_POOLS] = {0};
     unsigned seed = 3;
     int64_t sum = 0;
 
     (void)state;
     for (size_t step = 0; step < STEPS; step++) {
-        const enum budget_pool pool = (enum budget_pool)(step % BUDGET_POOLS);
+        const enum budget_pool pool = step % 2 == 0 ? BUDGET_CONNS : BUDGET_SHARED;
         const size_t bytes = (size_t)rand_r(&seed) % (2 * sizes[pool]);
 
         sum += charge_randomly(&seed, 2 * VALUE_BYTES, step % 3 == 0);

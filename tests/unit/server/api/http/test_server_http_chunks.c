@@ -305,6 +305,12 @@ static void a_blocking_listing_sleeps_and_sees_what_changes_while_it_is_read(voi
     http_chunks_admit(fixture->server.http);
     assert_int_equal(fixture->server.http->stream_snapshots, 1);
     http_fixture_put_text(fixture, "long/00001/x", "changed");
+    /* An earlier wait for a snapshot does not count against the next one. */
+    fixture->server.http->conns->private.starved_ms = 1;
+    fixture->server.http->stream_snapshots += HTTP_CHUNKS_SNAPSHOTS_MAX;
+    step_until(fixture, conn->private.starved_ms != 1);
+    fixture->server.http->stream_snapshots -= HTTP_CHUNKS_SNAPSHOTS_MAX;
+    http_scheduler_start(fixture->server.http);
     expect_chunks(fixture, &client, &body);
     assert_int_equal(client_index(&client), fixture->consensus.index);
     assert_long_listing(body.data, LONG_COUNT);
@@ -699,6 +705,87 @@ static void the_stalled_client_with_the_most_memory_is_closed(void **state)
     buffer_deinit(&body);
 }
 
+/* Discards up to `*left` bytes of the response, and returns true once none are left. */
+static bool skip_bytes(const struct client *client, size_t *left)
+{
+    static char block[64 * 1024];
+    const ssize_t count = recv(client->fd, block, min_u64(*left, sizeof(block)), 0);
+
+    *left -= count > 0 ? (size_t)count : 0;
+    return *left == 0;
+}
+
+/* Each round stands for one tick, in which the client reads `bytes`. Memory is short throughout. */
+static void expect_no_eviction(struct http_fixture *fixture, const char *request, size_t bytes)
+{
+    struct http_server *http = fixture->server.http;
+    struct budget_charge others = {0};
+    struct client client;
+
+    put_many(fixture, HUGE_COUNT / 2, HUGE_VALUE_BYTES);
+    stop_ticks(fixture);
+    client_open(fixture, &client);
+    small_window(&client);
+    client_send(fixture, &client, request);
+    struct http_conn *conn = run_until_stalled(fixture);
+
+    crowd(&others, conn);
+    while (conn->private.chunks->starved_ms < 2 * HTTP_WRITE_TIMEOUT_MS) {
+        size_t left = bytes;
+
+        step_until(fixture, left == 0 || skip_bytes(&client, &left));
+        (void)run_until_stalled(fixture);
+        conn->unread.since_ms -= min_u64(conn->unread.since_ms, HTTP_CHUNKS_TICK_MS);
+        http->evict_due_ms = 0;
+        http_chunks_tick_all(http);
+        step_until(fixture, http->queued_count == 0);
+        assert_false(TAILQ_EMPTY(&http->streams));
+    }
+    step_until(fixture, (client_read(&client), has_end(&client)));
+    budget_release(&others);
+    client_close(&client);
+}
+
+static void a_slow_and_steady_reader_is_not_closed_when_memory_is_short(void **state)
+{
+    expect_no_eviction(*state, list_request, 256 * 1024);
+}
+
+static void patroni_is_not_evicted(void **state)
+{
+    expect_no_eviction(
+        *state, "GET /v1/kv/long/?recurse HTTP/1.1\r\nHost: x\r\nUser-Agent: Patroni/4\r\n\r\n", 0);
+}
+
+/* Regression test: the stream of the error began while the request was still waiting. */
+static void a_wait_for_memory_can_end_with_an_error_that_is_compressed_in_steps(void **state)
+{
+    struct http_fixture *fixture = *state;
+    struct http_server *http = fixture->server.http;
+    struct budget_charge others = {0};
+    struct client client;
+
+    put_many(fixture, LONG_COUNT, LONG_VALUE_BYTES);
+    client_open(fixture, &client);
+    step_until(fixture, http->conn_count == 1);
+    http->conns->client->local = false;
+    crowd(&others, http->conns);
+    client_send(fixture, &client,
+                "GET /v1/kv/long/?recurse HTTP/1.1\r\nHost: x\r\nAccept-Encoding: gzip\r\n\r\n");
+    step_until(fixture, !TAILQ_EMPTY(&http->room_waiters));
+    http->options.limits.write_ms = 1000;
+    http->conns->private.starved_ms = 1;
+    http->gzip_iteration_ms = uv_now(&fixture->loop);
+    http->gzip_iteration_ns = UINT64_MAX;
+    http->room_timer.timer_cb(&http->room_timer);
+    assert_true(TAILQ_EMPTY(&http->room_waiters));
+    step_until(fixture, (client_read(&client), has_end(&client)));
+    assert_int_equal(count_text(&client, "HTTP/1.1 500"), 1);
+    assert_int_equal(count_text(&client, "Content-Encoding: gzip"), 1);
+    budget_release(&others);
+    client_close(&client);
+}
+
 static void a_wait_for_memory_or_for_a_snapshot_has_a_deadline(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -824,6 +911,9 @@ int main(int argc, char **argv)
         TEST(a_client_with_many_listings_keeps_no_other_waiting),
         TEST(a_queued_listing_is_authorized_again_after_a_change_of_its_token),
         TEST(the_stalled_client_with_the_most_memory_is_closed),
+        TEST(a_slow_and_steady_reader_is_not_closed_when_memory_is_short),
+        TEST(patroni_is_not_evicted),
+        TEST(a_wait_for_memory_can_end_with_an_error_that_is_compressed_in_steps),
         TEST(a_wait_for_memory_or_for_a_snapshot_has_a_deadline),
         TEST(concurrent_listings_start_over_several_loop_iterations),
         TEST(only_listings_rest_after_a_long_step),

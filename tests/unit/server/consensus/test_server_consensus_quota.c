@@ -202,6 +202,24 @@ static void hold_briefly(struct consensus_options *options)
     options->rpc_hold_timeout_ms = HOLD_MS;
 }
 
+/* Sends more than can be applied in time. Returns how many have succeeded after two timeouts. */
+static size_t overload(struct cluster *cluster, uint64_t sender, unsigned *seed)
+{
+    const uint64_t late_ms = uv_now(&cluster->loop) + 2 * (uint64_t)HOLD_MS;
+    size_t refused = 0, late = 0;
+
+    flood(cluster, sender, true, 600, seed);
+    cluster_wait(cluster, all_have_responses);
+    for (size_t i = 0; i < write_count; i++) {
+        assert_true(writes[i].error == CONSENSUS_OK || writes[i].error == CONSENSUS_EBUSY);
+        refused += writes[i].error == CONSENSUS_EBUSY;
+        late += writes[i].error == CONSENSUS_OK && writes[i].end_ms > late_ms;
+    }
+    assert_in_range(refused, 1, write_count - 1);
+    expect_no_quota(cluster);
+    return late;
+}
+
 /* While the log advances, a write may wait for several timeouts, wherever it has come from. */
 static void a_write_that_is_held_for_too_long_is_refused_as_busy(void **state)
 {
@@ -211,19 +229,10 @@ static void a_write_that_is_held_for_too_long_is_refused_as_busy(void **state)
 
     (void)state;
     for (size_t row = 0; row < ARRAY_COUNT(senders); row++) {
-        const uint64_t late_ms = uv_now(&cluster->loop) + 3 * (uint64_t)HOLD_MS;
-        size_t refused = 0, late = 0;
-
-        flood(cluster, senders[row], true, 1500, &seed);
-        cluster_wait(cluster, all_have_responses);
-        for (size_t i = 0; i < write_count; i++) {
-            assert_true(writes[i].error == CONSENSUS_OK || writes[i].error == CONSENSUS_EBUSY);
-            refused += writes[i].error == CONSENSUS_EBUSY;
-            late += writes[i].error == CONSENSUS_OK && writes[i].end_ms > late_ms;
+        /* The sockets are real, so a busy kernel can stop the log for a whole virtual timeout. */
+        for (int tries = 1; overload(cluster, senders[row], &seed) < 25; tries++) {
+            assert_true(tries < 8);
         }
-        assert_true(late > 0);
-        assert_in_range(refused, 1, write_count - 1);
-        expect_no_quota(cluster);
     }
     virtual_cluster_free(cluster);
 }

@@ -329,9 +329,11 @@ static struct http_delta delta_after_change(struct http_fixture *fixture, unsign
 static void the_body_of_another_token_is_no_base(void **state)
 {
     static char value[400 * 1000];
+    struct http_fixture *fixture = *state;
 
     memset(value, 'a', sizeof(value) - 1);
-    http_fixture_deny(*state, SECRET);
+    http_fixture_deny(fixture, SECRET);
+    fixture->config.acl.allow = true; /* The anonymous token may run the same query. */
     const uint64_t secret = delta_with(*state, TOKEN, 0, 0, value).id;
 
     value[1000]++;
@@ -339,6 +341,10 @@ static void the_body_of_another_token_is_no_base(void **state)
     const struct http_delta delta = delta_with(*state, "", 0, secret, value);
 
     assert_int_equal(delta.prefix + delta.suffix, 0);
+    assert_int_equal(delta.size, sizeof(value) - 1);
+    /* It does get a delta from a body that it has received itself. */
+    value[2000]++;
+    assert_int_equal(delta_with(*state, "", 0, delta.id, value).prefix, 2000);
 }
 
 static void a_base_must_be_a_recent_body_of_the_same_query(void **state)

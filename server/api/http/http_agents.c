@@ -98,16 +98,13 @@ static void agent_release(struct http_agent *agent)
 void http_agent_forget(struct http_conn *conn)
 {
     free(conn->private.remote_node); /* A channel carries only one request. */
-    conn->private.remote_node = NULL;
     if (conn->call != NULL) {
         translation_end(conn);
         conn->agent->adapter->forget(conn->call);
         free(conn->call);
-        conn->call = NULL;
     }
     if (conn->agent != NULL) {
         agent_release(conn->agent);
-        conn->agent = NULL;
     }
 }
 
@@ -123,11 +120,6 @@ const char *http_agent_node(const struct http_request *request)
 bool http_is_remote(const struct http_request *request)
 {
     return request->conn->agent != NULL && request->conn->agent->remote;
-}
-
-bool http_is_from_consul(const struct http_request *request)
-{
-    return request->conn->agent != NULL && request->conn->agent->adapter != NULL;
 }
 
 void http_agent_note_denial(const struct http_request *request)
@@ -196,30 +188,19 @@ bool http_call_hear(struct http_conn *conn, struct buffer *input, size_t count)
     return ok;
 }
 
-/* Translates the next step of the body. Returns false if it has closed the connection. */
-static bool translation_step(struct http_conn *conn)
-{
-    struct http_translation *translation = conn->translation;
-    const struct buffer *bytes = &translation->body->bytes;
-    const size_t left = bytes->size - translation->at;
-    const struct slice step = slice_from(bytes->data + translation->at,
-                                         left < HTTP_CALL_STEP_BYTES ? left : HTTP_CALL_STEP_BYTES);
-
-    translation->at += step.size;
-    if (!conn->agent->adapter->say(conn->agent->context, conn->call, step, &translation->reply)) {
-        http_conn_close(conn);
-        return false;
-    }
-    return true;
-}
-
 static void translation_run(struct http_conn *conn)
 {
+    const struct http_agent *agent = conn->agent;
     struct http_translation *translation = conn->translation;
     struct http_body *body = translation->body;
 
     while (body != NULL && translation->at < body->bytes.size) {
-        if (!translation_step(conn)) {
+        const size_t size = min_u64(body->bytes.size - translation->at, HTTP_CALL_STEP_BYTES);
+        const struct slice step = slice_from(body->bytes.data + translation->at, size);
+
+        translation->at += size;
+        if (!agent->adapter->say(agent->context, conn->call, step, &translation->reply)) {
+            http_conn_close(conn);
             return;
         }
         if (translation->at < body->bytes.size && http_defer(conn, translation_run)) {
@@ -701,10 +682,7 @@ void http_agents_hang_up(struct http_server *http)
 
 static void agents_on_closed(struct mux_conns *mux_conns)
 {
-    struct http_server *http = CONTAINER_OF(mux_conns, struct http_server, mux_conns);
-
-    http->handles--;
-    http_server_maybe_free(http);
+    http_server_release(CONTAINER_OF(mux_conns, struct http_server, mux_conns));
 }
 
 void http_agents_close(struct http_server *http, uv_close_cb closed)

@@ -289,9 +289,8 @@ static void chunks_respond_whole(struct http_chunks *chunks)
     if (!result.error && chunks_parks(chunks, result.index)) {
         return;
     }
-    http_read_unwatch(request);
     chunks->body = (struct buffer){0};
-    chunks_free(chunks);
+    http_chunks_cancel(request);
     http_request_set_phase(request, HTTP_PHASE_HANDLER);
     if (!result.deferred) {
         http_read_reply(request, &result, &freshness);

@@ -90,6 +90,8 @@ void http_client_put(struct http_server *http, struct http_client *client);
 void http_deadline_remove(struct http_server *http, struct http_conn *conn);
 /* Frees the server if nothing refers to it any more. */
 void http_server_maybe_free(struct http_server *http);
+/* Reports that one of http_server.handles has closed, which may free the server. */
+void http_server_release(struct http_server *http);
 /* Returns a buffer's memory to the pool of spare buffers, or frees the memory if the pool cannot
  * use it. */
 void http_spare_give(struct http_server *http, struct buffer *buffer);

@@ -93,8 +93,7 @@ static void file_on_read(uv_fs_t *read)
         http_conn_send(conn, SLICE_EMPTY, file->body);
         http_conn_leave(conn);
     }
-    http->handles--;
-    http_server_maybe_free(http);
+    http_server_release(http);
 }
 
 /* Reads the next chunk, or finishes the response at the end of the file. */

@@ -484,8 +484,7 @@ static void connection_on_down(struct h2_session *session, const char *reason)
     http_client_put(http, owner->client);
     LIST_REMOVE(owner, entry);
     free(owner);
-    http->handles--;
-    http_server_maybe_free(http);
+    http_server_release(http);
 }
 
 static const struct h2_handlers connection_handlers = {

@@ -5,7 +5,6 @@
 
 #include <assert.h>
 #include <string.h>
-#include <sys/socket.h>
 
 #include "kv/util/macros.h"
 #include "server/api/http/http_admission.h"

@@ -63,9 +63,7 @@ static bool quota_takes_reserve(const struct http_conn *conn, unsigned reserves)
     if (fd < 0 || getrlimit(RLIMIT_NOFILE, &limit) != 0 || limit.rlim_cur == RLIM_INFINITY) {
         return false;
     }
-    const rlim_t reserved = limit.rlim_cur / 4 < HTTP_DESCRIPTORS_RESERVED_MAX
-                                ? limit.rlim_cur / 4
-                                : HTTP_DESCRIPTORS_RESERVED_MAX;
+    const rlim_t reserved = min_u64(limit.rlim_cur / 4, HTTP_DESCRIPTORS_RESERVED_MAX);
 
     return (rlim_t)fd >= limit.rlim_cur - reserves * reserved;
 }

@@ -22,7 +22,6 @@
 #include "server/api/http/http_dispatch.h"
 #include "server/api/http/http_internal.h"
 #include "server/api/http/http_read.h"
-#include "server/api/http/http_relay.h"
 
 enum {
     BODY_KEEP_BYTES = 1024 * 1024,
@@ -173,7 +172,7 @@ bool http_read_watch(struct http_request *request)
     return true;
 }
 
-void http_read_park(struct http_request *request)
+static void read_park(struct http_request *request)
 {
     struct http_conn *conn = request->conn;
 
@@ -213,13 +212,13 @@ static bool read_index_may_be_void(const struct http_request *request, uint64_t 
         return true;
     }
     /* The cache of a Consul agent always uses stale reads, and outlasts a rebuilt cluster. */
-    return http_is_from_consul(request) && http_has_param(request, "stale") &&
+    return request->conn->call != NULL && http_has_param(request, "stale") &&
            consensus_lag_ms(http->options.consensus) < READ_VOID_WAIT_MS / 2;
 }
 
 void http_read_park_at(struct http_request *request, uint64_t index)
 {
-    http_read_park(request);
+    read_park(request);
     if (read_index_may_be_void(request, index)) {
         read_shorten_wait(request, READ_VOID_WAIT_MS);
     }
@@ -326,7 +325,7 @@ static bool read_hold(struct http_request *request)
     if (hold_ms == 0 || !http_read_watch(request)) {
         return false;
     }
-    http_read_park(request);
+    read_park(request);
     read_shorten_wait(request, hold_ms);
     return true;
 }
@@ -622,8 +621,7 @@ void http_read_wake(struct http_request *request)
     }
 }
 
-/* Ends the wait of a blocking query. If `local` is true, the leader is not consulted again. */
-static void read_end_wait(struct http_request *request, bool local)
+void http_read_end_wait(struct http_request *request, bool local)
 {
     struct http_request_private *private = request->private;
     struct http_conn *conn = request->conn;
@@ -646,11 +644,6 @@ static void read_end_wait(struct http_request *request, bool local)
     http_conn_leave(conn);
 }
 
-void http_read_expire(struct http_request *request)
-{
-    read_end_wait(request, request->conn->http->draining);
-}
-
 void http_read_abandon(struct http_request *request)
 {
     struct http_request_private *private = request->private;
@@ -661,7 +654,7 @@ void http_read_abandon(struct http_request *request)
         http_request_set_phase(request, HTTP_PHASE_READ);
         read_on_fresh(request, CONSENSUS_ENOLEADER, &(struct consensus_freshness){0});
     } else if (private->phase == HTTP_PHASE_PARKED) {
-        read_end_wait(request, true);
+        http_read_end_wait(request, true);
     } else if (private->phase == HTTP_PHASE_READ) {
         consensus_read_cancel(request->conn->http->options.consensus, &private->wait.read);
         read_on_fresh(request, CONSENSUS_ENOLEADER, &(struct consensus_freshness){0});

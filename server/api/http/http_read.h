@@ -13,8 +13,8 @@ struct store_txn *http_read_txn(struct http_server *http);
 void http_read_fail(struct http_request *request, int error);
 void http_read_cancel(struct http_request *request);
 /* Ends the wait of a blocking query and responds with the current result, because its wait time has
- * expired or the server is shutting down. */
-void http_read_expire(struct http_request *request);
+ * expired or the server is shutting down. If `local` is true, the leader is not consulted again. */
+void http_read_end_wait(struct http_request *request, bool local);
 /* Ends a read that is waiting, and does nothing to any other request. A blocking query responds
  * with the local result, which was current when the query began. A read that the leader has not
  * confirmed fails with "No cluster leader". */
@@ -29,10 +29,8 @@ void http_read_enqueue(struct http_request *request);
 /* Makes a blocking query read again in its turn, because what it watches has changed. */
 void http_read_repeat(struct http_request *request);
 /* Makes a blocking query wait ("parks" it) until one of its watches fires or its wait time expires.
- * http_read_watch must have been called. */
-void http_read_park(struct http_request *request);
-/* Like http_read_park, for a query whose current result has `index`. The wait is short if the
- * client's index may belong to a state that has been replaced. */
+ * http_read_watch must have been called. `index` is that of the current result. The wait is short
+ * if the client's index may belong to a state that has been replaced. */
 void http_read_park_at(struct http_request *request, uint64_t index);
 /* These functions start and stop following the restores. They do nothing on a client agent. */
 void http_read_open(struct http_server *http);

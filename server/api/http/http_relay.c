@@ -230,16 +230,14 @@ static struct slice relay_take_head(struct http_relay *relay, struct slice bytes
             }
             http_sequence_end(&conn->request, conn->private.status);
             http_quota_note_response(conn, conn->private.status);
-            conn->close_after = http_head_closes(head);
+            const bool server_closes = http_head_closes(head);
+
             /* Add "Connection: close" if this agent is shutting down, or if a body announced with
              * "Expect: 100-continue" was left unread, which makes it unclear where the next request
              * starts. */
-            if (!conn->close_after && ((conn->http->draining && conn->agent == NULL) ||
-                                       http_conn_body_is_uncertain(conn))) {
-                conn->close_after = true;
-                return relay_add_headers(relay, bytes, true);
-            }
-            return relay_add_headers(relay, bytes, false);
+            conn->close_after = server_closes || (conn->http->draining && conn->agent == NULL) ||
+                                http_conn_body_is_uncertain(conn);
+            return relay_add_headers(relay, bytes, conn->close_after && !server_closes);
         }
         /* This is an interim response, "100 Continue". Pass it on if the client is still expected
          * to send its body, because the client may be waiting for it. */

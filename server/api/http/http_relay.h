@@ -52,8 +52,6 @@ MUST_CHECK bool http_remote_put_head(struct http_request *request, struct buffer
 /* Removes the original client's address from the start of a channel's input. Returns false if more
  * input is needed or the connection was closed. */
 bool http_agent_take_address(struct http_conn *conn);
-/* Returns true if the request was translated from the RPC of a Consul agent. */
-bool http_is_from_consul(const struct http_request *request);
 /* Notes a denial for http_agent_is_denied, if the request is an agent's write to the catalog. */
 void http_agent_note_denial(const struct http_request *request);
 /* Returns true if ACLs have denied a write of the connection's agent to the catalog within

@@ -119,9 +119,7 @@ static void put_head(struct http_request *request, int status, const char *conte
     if (meta != NULL) {
         put_meta(out, meta, http->options.acl->enabled && !http->options.acl->allow);
     }
-    if (request->private->headers.size > 0) {
-        buffer_append_slice(out, buffer_slice(&request->private->headers));
-    }
+    buffer_append_slice(out, buffer_slice(&request->private->headers));
 }
 
 /* Composes and sends a response. The body is either `text`, which is copied, or `large`, which is
@@ -522,9 +520,7 @@ void http_reply_error(struct http_request *request, int status, const char *form
 
 void http_reply_empty(struct http_request *request, int status)
 {
-    struct buffer none = {0};
-
-    http_reply_buffer(request, status, NULL, NULL, &none);
+    http_reply(request, status, NULL, SLICE_EMPTY);
 }
 
 void http_reply_failure(struct http_request *request, unsigned flags, const char *text)

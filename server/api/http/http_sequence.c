@@ -17,7 +17,6 @@
 #include "server/base/json.h"
 #include "server/base/log.h"
 #include "server/base/random.h"
-#include "server/net/http/http_writer.h"
 #include "server/state/tables/sequence.h"
 
 enum {

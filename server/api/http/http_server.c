@@ -193,7 +193,7 @@ static void conn_on_deadline(struct http_conn *conn)
         break;
     case HTTP_CONN_BUSY:
         if (conn->private.phase == HTTP_PHASE_PARKED) {
-            http_read_expire(&conn->request);
+            http_read_end_wait(&conn->request, conn->http->draining);
         } else {
             /* The wait time of a blocking query has expired while its read is queued or running.
              * Mark it, so that it responds instead of waiting again. */
@@ -245,19 +245,14 @@ static void server_on_timer(uv_timer_t *timer)
 
 /* --- clients --- */
 
-static struct http_client *client_get(struct http_server *http, const struct sockaddr *address)
+static struct http_client *client_get(struct http_server *http, const struct sockaddr_storage *from)
 {
-    unsigned char key[16] = {0};
+    unsigned char key[16];
 
-    if (address->sa_family == AF_INET) {
-        memcpy(key, &((const struct sockaddr_in *)(const void *)address)->sin_addr, 4);
-        /* Any local user can choose among the loopback addresses, and must not get a quota for
-         * each. */
-        if (key[0] == IN_LOOPBACKNET && http->options.acl->enabled) {
-            memcpy(key, (const unsigned char[]){IN_LOOPBACKNET, 0, 0, 1}, 4);
-        }
-    } else if (address->sa_family == AF_INET6) {
-        memcpy(key, &((const struct sockaddr_in6 *)(const void *)address)->sin6_addr, 16);
+    stream_address_bytes(from, key);
+    /* Any local user can choose among the loopback addresses, and must not get a quota for each. */
+    if (from->ss_family == AF_INET && key[0] == IN_LOOPBACKNET && http->options.acl->enabled) {
+        memcpy(key, (const unsigned char[]){IN_LOOPBACKNET, 0, 0, 1}, 4);
     }
     const uint32_t hash = (uint32_t)(hash_bytes(http->tokens_seed, key, sizeof(key)) >> 24);
 
@@ -278,8 +273,8 @@ static struct http_client *client_get(struct http_server *http, const struct soc
         return NULL;
     }
     memcpy(client->address, key, sizeof(key));
-    client->local = address->sa_family == AF_UNIX ||
-                    address_is_loopback(key, address->sa_family == AF_INET ? 4 : sizeof(key));
+    client->local = from->ss_family == AF_UNIX ||
+                    address_is_loopback(key, from->ss_family == AF_INET ? 4 : sizeof(key));
     client->count = 1;
     TAILQ_INIT(&client->waiting);
     hash_table_insert(&http->clients, &client->link, hash);
@@ -319,6 +314,12 @@ void http_server_maybe_free(struct http_server *http)
     free(http);
 }
 
+void http_server_release(struct http_server *http)
+{
+    http->handles--;
+    http_server_maybe_free(http);
+}
+
 /* --- accepting --- */
 
 /* Attributes a new connection to the address of its peer, if that is known. */
@@ -327,7 +328,7 @@ static void conn_identify(struct http_conn *conn)
     struct sockaddr_storage address;
 
     if (stream_peer(&conn->stream, &address) == 0) {
-        conn->client = client_get(conn->http, (const struct sockaddr *)&address);
+        conn->client = client_get(conn->http, &address);
     }
     if (conn->client != NULL) {
         memcpy(conn->request.caller.address, conn->client->address, sizeof(conn->client->address));
@@ -411,10 +412,7 @@ static void server_on_connection(struct stream_listener *listener, int status)
 
 static void server_on_listener_closed(struct stream_listener *listener)
 {
-    struct http_server *http = listener->context;
-
-    http->handles--;
-    http_server_maybe_free(http);
+    http_server_release(listener->context);
 }
 
 static int server_listen_unix(struct http_server *http, const char *path, struct errmsg *err)
@@ -587,10 +585,7 @@ bool http_is_draining(const struct http_request *request)
 
 static void server_on_handle_closed(uv_handle_t *handle)
 {
-    struct http_server *http = handle->data;
-
-    http->handles--;
-    http_server_maybe_free(http);
+    http_server_release(handle->data);
 }
 
 static void server_close_listeners(struct http_server *http)

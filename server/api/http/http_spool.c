@@ -184,8 +184,7 @@ static void spool_on_written(uv_work_t *work, int status)
             http_conn_resume(conn);
         }
     }
-    http->handles--;
-    http_server_maybe_free(http);
+    http_server_release(http);
 }
 
 static void spool_start(struct http_spool *spool)

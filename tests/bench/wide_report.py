@@ -1,5 +1,6 @@
 """Prints the rows of the benchmark `wide`, their medians over several runs, and the summary."""
 import collections
+import math
 import os
 import statistics
 
@@ -32,7 +33,12 @@ class Report:
         return own / min(theirs) if own and theirs else None
 
     def _is_near_floor(self, row):
-        return row.floor is not None and row.walls[self.programs[-1]] <= NEAR_FLOOR * row.floor
+        """A floor that a peer has beaten excuses nothing."""
+        if row.floor is None or any(
+            row.walls.get(peer, math.inf) < row.floor for peer in self.peers
+        ):
+            return False
+        return row.walls[self.programs[-1]] <= NEAR_FLOOR * row.floor
 
     def header(self):
         names = "".join(f" |{os.path.basename(program)[-16:]:>16}" for program in self.programs)

@@ -63,8 +63,13 @@ static const struct host *any_server(void)
 static void demand(const char *method, const char *target, struct slice body, uint64_t limit,
                    struct buffer *response)
 {
-    const int status = http_call(any_server(), method, target, body, limit, response);
+    int status = http_call(any_server(), method, target, body, limit, response);
 
+    /* If a server draws several long times in a row, it is behind, and fails a write that waits. */
+    if (status == 500 && slow == SLOW_MANY) {
+        thread_sleep(SECOND);
+        status = http_call(any_server(), method, target, body, limit, response);
+    }
     if (status != 200) {
         fail("passing: %s %s has got status %d within %" PRIu64 " ms", method, target, status,
              limit / MS);

@@ -224,7 +224,7 @@ static void test_idle_agents_of_a_large_site_return_to_a_failed_server_gradually
 
     for (int member = 1; member >= 0; member--) {
         const uint64_t share_ms =
-            (member ? UPSTREAM_MEMBER_SPREAD_MS_MAX : UPSTREAM_SPREAD_MS_MAX) / 2;
+            member ? UPSTREAM_MEMBER_SPREAD_MS_MAX / 2 : UPSTREAM_SPREAD_MS_MAX / 2;
 
         upstream_set_crowd(upstream, 100000, member);
         upstream_peer_failed(upstream, server, false, now_ms);

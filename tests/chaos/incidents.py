@@ -29,6 +29,11 @@ def server_steps(history):
     ]
 
 
+def is_lower_bound(incident):
+    """Such seconds lie anywhere among the incident's steps, and check_bounds judges them."""
+    return incident.get("AtLeast") and "MinSeconds" in incident
+
+
 def stated_outages(history):
     """Yields the start, the end and the incident. Those after a step of a server's clock are left
     out, because their times cannot be compared with the writers'."""
@@ -36,6 +41,8 @@ def stated_outages(history):
     for incident in history.get("incidents", []):
         start = datetime.datetime.fromisoformat(incident["Time"]).timestamp() - history["began"]
         end = start + incident.get("OutageSeconds", history["end"] - start)
+        if is_lower_bound(incident):
+            end = max(end, start + incident["Steps"][-1]["Seconds"])
         if incident["Kind"] in OUTAGES and end > 0 and all(end < step for step in steps):
             yield max(0, start), min(end, history["end"]), incident
 
@@ -65,7 +72,7 @@ def check_stated_outages(history):
         first, last = start - OBSERVATION, end + OBSERVATION
         during = [gap for gap in gaps if gap[0] < last and first < gap[1]]
         changed = primary_has_changed(history, first, last + timer.loop_wait)
-        if incident.get("AtMost"):
+        if incident.get("AtMost") or is_lower_bound(incident):
             # The length is only a bound, but a restart is still stated as a fact.
             wrong = incident["Kind"] == "restart" and not changed and not during
         elif during:

@@ -384,6 +384,9 @@ void explain_put_outage(struct buffer *out, const struct explain_case *found)
     if (found->missed.since_ms > start_ms) {
         start_ms = found->missed.since_ms;
     }
+    if (start_ms > election->time_ms) {
+        start_ms = 0; /* The new leader's clock is behind the former one's. */
+    }
     json_member_open(out, "Incident", '{');
     json_member_text(out, "Kind", "servers");
     explain_put_time(out, "Time", start_ms != 0 ? start_ms : election->time_ms);

@@ -5,7 +5,7 @@ bounds, and the cause must name an injected fault or be "unknown".
 There is one exception. In strict mode, a writable primary commits nothing until a standby has
 connected. The outage is over by then, so the gap counts only up to the promotion.
 
-After a jump of the Raft leader's clock, an incident's time no longer says which gap it is about.
+After a step of a server's clock, an incident's time may no longer say which gap it is about.
 The whole run is then compared as one episode.
 
 A recording is a JSON object. Its times are seconds since `began`, which is a Unix time.
@@ -85,10 +85,7 @@ def episodes(recording: Recording) -> Iterator[tuple[float, float, float, list[A
             start -= recording["began"]
             periods.append((start, start + incident["Steps"][-1]["Seconds"], incident))
     periods.sort(key=lambda period: period[0])
-    has_jumped = recording.get("stepped") and any(
-        entry["Kind"] == "clock-jumped" for entry in recording["journal"]
-    )
-    reach = math.inf if has_jumped else TOLERANCE
+    reach = math.inf if recording.get("stepped") else TOLERANCE
     while periods:
         run = [periods.pop(0)]
         while periods and periods[0][0] <= max(end for _, end, _ in run) + reach:

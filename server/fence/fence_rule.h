@@ -19,7 +19,7 @@ enum {
     FENCE_TICK_MS = 500,    /* between two requests for promises */
     FENCE_MARGIN_MS = 1000, /* between the end of a lease and the earliest promotion */
     FENCE_PROBE_MS = 1000,  /* the timeout of both probes */
-    FENCE_WATCH_MS = 4000,  /* The servers respond to a watch after this time, plus a sixteenth. */
+    FENCE_WATCH_MS = 4000,  /* The servers respond to a watch within this time and a sixteenth. */
     FENCE_STORE_MS = 3000,  /* the timeout of a request to the servers, on top of that */
 };
 

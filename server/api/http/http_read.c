@@ -27,6 +27,7 @@ enum {
     BODY_KEEP_BYTES = 1024 * 1024,
     /* A query whose index may be void waits this long, in case this server is merely behind. */
     READ_VOID_WAIT_MS = 1000,
+    READ_FENCE_STEP_MS = 2000, /* The fences' watches time out at multiples of this time. */
 };
 
 /* --- running --- */
@@ -172,6 +173,18 @@ bool http_read_watch(struct http_request *request)
     return true;
 }
 
+/* Each confirmation wakes all servers, so the watches of fences end together and share one. They
+ * end early, because a fence takes a late response for a failure. */
+static uint64_t read_wait_ms(struct http_request *request)
+{
+    const uint64_t wait_ms = request->private->wait_ms;
+
+    if (!request->private->unconfirmed || wait_ms < 2 * READ_FENCE_STEP_MS) {
+        return http_wait_ms(request);
+    }
+    return wait_ms - (uv_now(request->conn->http->loop) + wait_ms) % READ_FENCE_STEP_MS;
+}
+
 static void read_park(struct http_request *request)
 {
     struct http_conn *conn = request->conn;
@@ -182,7 +195,7 @@ static void read_park(struct http_request *request)
      * waits again keeps its original deadline. */
     if (conn->deadline_ms == UINT64_MAX) {
         http_conn_shrink(conn);
-        http_conn_set_deadline(conn, http_wait_ms(request));
+        http_conn_set_deadline(conn, read_wait_ms(request));
     }
 }
 

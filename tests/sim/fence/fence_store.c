@@ -210,7 +210,7 @@ void store_on_request(const struct event *event)
             store->watches[member] = (struct watch){
                 .id = event->id,
                 .index = event->index,
-                .until_ms = world.now_ms + FENCE_WATCH_MS + between(0, FENCE_WATCH_MS / 16),
+                .until_ms = world.now_ms + between(FENCE_WATCH_MS / 2, FENCE_WATCH_MS * 17 / 16),
             };
         }
     } else {

@@ -9,6 +9,7 @@
 
 #include <cmocka.h>
 
+#include <inttypes.h>
 #include <sys/resource.h>
 
 #include "server/api/http/http_read.h"
@@ -662,6 +663,34 @@ static void test_the_watch_of_a_fence_is_confirmed_before_every_response(void **
     }
 }
 
+static void test_the_watches_of_fences_time_out_together_and_never_late(void **state)
+{
+    static const uint64_t waits_ms[] = {500000, 500001, 500999, 501999};
+    struct http_fixture *fixture = *state;
+    char request[256];
+
+    http_fixture_put_text(fixture, "k/a", "1");
+    for (size_t i = 0; i < ARRAY_COUNT(waits_ms); i++) {
+        const uint64_t sent_ms = uv_now(fixture->server.http->loop);
+        struct client client;
+
+        (void)snprintf(request, sizeof(request),
+                       "GET /v1/kv/k/?recurse&consistent&index=2&wait=%" PRIu64 "ms HTTP/1.1\r\n"
+                       "Host: x\r\nUser-Agent: Patroni/fence\r\n\r\n",
+                       waits_ms[i]);
+        client_open(fixture, &client);
+        client_send(fixture, &client, request);
+        step_until(fixture, watch_table_count(fixture->server.watches) == 1);
+        const uint64_t deadline_ms = fixture->server.http->conns->deadline_ms;
+
+        assert_int_equal(deadline_ms % 2000, 0);
+        assert_in_range(deadline_ms, sent_ms + waits_ms[i] - 2000,
+                        uv_now(fixture->server.http->loop) + waits_ms[i]);
+        client_close(&client);
+        step_until(fixture, watch_table_count(fixture->server.watches) == 0);
+    }
+}
+
 static void test_an_abandoned_watch_of_a_fence_fails_at_once(void **state)
 {
     struct http_fixture *fixture = *state;
@@ -813,6 +842,7 @@ int main(int argc, char **argv)
         TEST(test_an_abandoned_read_is_cancelled),
         TEST(test_without_a_leader_only_stale_reads_succeed),
         TEST(test_the_watch_of_a_fence_is_confirmed_before_every_response),
+        TEST(test_the_watches_of_fences_time_out_together_and_never_late),
         TEST(test_an_abandoned_watch_of_a_fence_fails_at_once),
         TEST(test_a_wait_that_ends_without_a_leader_is_an_error),
         TEST(test_a_large_response_arrives_whole),

@@ -24,6 +24,7 @@ second     the state of the second cluster, which should be "ok"
 statuses   the time at which `proconsul status` was started, the status of the site, that of the
            cluster, and the summaries of the critical problems
 audits     the time at which `proconsul doctor` was started, and its result
+commands   a host, an operator's command that has ended there, its exit status and its errors
 exits      the host, name and status of a program that has exited by itself
 skipped    an event whose process or volume was in use by another event
 cpu_waits  the longest wait of an agent or a fence for a CPU since the previous entry"""
@@ -38,6 +39,7 @@ from harness.topics.site_config import CONSULS
 
 LISTS = "events commits refusals names lock leaders roles second audits exits fences".split()
 LISTS += ["sync", "skipped", "cpu_waits", "journal", "statuses", "replica_names", "identities"]
+LISTS += ["commands"]
 PEERS = (*CONSULS, "etcd")
 PRODUCTS = ("proconsul", "previous", *PEERS)  # "previous" is Proconsul's previous release.
 DNS_PERIOD, WRITE_PERIOD, STATUS_PERIOD = 0.25, 0.5, 1  # seconds

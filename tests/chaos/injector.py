@@ -12,6 +12,7 @@ import time
 import clocks
 import link_faults
 import schedules
+from commands import Operator
 from harness import Process
 from harness.database import EXPECTED
 from harness.host import send_signal
@@ -147,6 +148,9 @@ class Injector:
         if planned.get("program") == "fence" and not self.observer.history["fenced"]:
             return
         time.sleep(max(0, planned["at"] - self.observer.now()))
+        if planned["kind"] == "command":
+            self.command(planned)
+            return
         for delay in range(max(1, int(planned["seconds"]))):
             spared = self.resolve("primary", 0) if planned["kind"] == "replace" else ()
             hosts = self.resolve(planned["role"], planned["pick"], spared)
@@ -384,7 +388,13 @@ class Injector:
         body = {"leader": hosts[0].name, "candidate": self.resolve("standby", 0)[0].name}
         self.post(event, hosts[0], "/switchover", body)
 
-    def set_pause(self, value):
+    def command(self, planned):
+        history = self.observer.history
+        if history["product"] == "proconsul" and not history["streaming_agent"]:
+            (host,) = self.resolve(planned["role"], planned["pick"])
+            Operator(self, planned, self.site.agents[host]).perform()
+
+    def configure(self, changes):
         """A frozen Patroni would execute a queued request later, and pause the cluster again after
         the maintenance. A member must therefore respond to a harmless request first."""
         for member in self.site.databases:
@@ -392,13 +402,13 @@ class Injector:
                 continue
             with contextlib.suppress(*EXPECTED):
                 member.request("GET", "/config")
-                return member.request("PATCH", "/config", {"pause": value})
+                return member.request("PATCH", "/config", changes)
         return None
 
     def maintenance(self, event, _):
-        self.set_pause(True)
+        self.configure({"pause": True})
         time.sleep(event["seconds"])
-        poll(lambda: self.set_pause(False), 120, 1)
+        poll(lambda: self.configure({"pause": False}), 120, 1)
 
     def restart(self, event, hosts):
         (host,) = hosts

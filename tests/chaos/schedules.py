@@ -22,7 +22,8 @@ The ranges of seeds differ as follows:
 - The 8000s would have two primaries without a fence, or need it for a failover: the primary's
   Patroni fails, or its host is cut off or paused, for longer than the ttl.
 - The 8000s and the seeds from 10000 on have up to two faults of a fence, in addition to their other
-  events. Half of those begin within seconds of another event.
+  events. Half of those begin within seconds of another event. They also have up to two of an
+  operator's commands, unless the site begins with the previous release.
 """
 import random
 
@@ -77,6 +78,8 @@ IN_A_ROW = range(7000, 8000)
 # These seeds begin with a fault that would cause a second primary or a long pause without a fence.
 FENCING = range(8000, 9000)
 BLACKOUTS_AT_RANDOM, BLACKOUT_WEIGHT = 10000, 3
+# The commands in commands.py, with the longest time from saving a snapshot to restoring it.
+COMMANDS = {"undo_setting": 0, "restore_key": 0, "alias": 0, "restore": 20, "refused_restore": 40}
 
 # A schedule that is written by hand changes some of these settings.
 PLAIN_SETTINGS = {
@@ -367,6 +370,17 @@ def draw_fence_fault(rng, others):
     return event
 
 
+def draw_commands(seed, others):
+    """They have their own random numbers, so that a seed keeps its other events. Each begins
+    shortly before or after one of those."""
+    rng = random.Random("commands %d" % seed)
+    for command in rng.sample(list(COMMANDS), rng.choice([0, 1, 2, 2])):
+        at = round(max(1, rng.choice(others)["at"] + rng.uniform(-6, 6)), 1)
+        seconds = round(min(rng.uniform(0, COMMANDS[command]), LAST_END - at), 1)
+        event = {"kind": "command", "command": command, "at": at, "seconds": seconds}
+        yield event | {"role": rng.choice([*ANY_HOST, "app", "app"]), "pick": rng.randrange(60)}
+
+
 def seeds_of_commit(digest, count):
     """Returns seeds for random schedules, which nobody can know before the commit exists."""
     first = BLACKOUTS_AT_RANDOM + int(digest[:10], 16)
@@ -413,6 +427,8 @@ def generate(seed):
     # These draws come last, so that a seed keeps its other events.
     if seed in FENCING or seed >= BLACKOUTS_AT_RANDOM:
         events += [draw_fence_fault(rng, events) for _ in range(rng.choice([0, 1, 1, 2, 2]))]
+        if not has({"events": events}, "upgrade"):
+            events += list(draw_commands(seed, events))
         events.sort(key=lambda event: event["at"])
     return {"seed": seed, "settings": settings, "events": events}
 
@@ -431,7 +447,8 @@ def has_changes(schedule):
 
 def describe(event):
     """Returns a short text for an event of a schedule or of a history."""
-    words = [event["kind"], event.get("program"), "+".join(event.get("hosts", []))]
+    words = [event["kind"], event.get("program"), event.get("command")]
+    words.append("+".join(event.get("hosts", [])))
     words.append("(%s)" % event["role"])
     if "peer_role" in event:
         words.append({"both": "<->", "in": "<-", "out": "->"}[event["direction"]])

@@ -19,6 +19,7 @@ import names
 import schedules
 import statuses
 from changes import ChangeInjector
+from commands import Operator
 from harness import BINARY, ROOT, run_program
 from harness.database import DNSMASQ, GENERATED_DELAY, PGBOUNCER, RECOMMENDED
 from harness.sources import blocks
@@ -932,6 +933,17 @@ def test_new_seeds_have_each_fault_of_each_members_fence():
     assert faults(range(10000, 10100)) == {(kind, role) for kind in kinds for role in roles}
     assert faults(range(8000, 8100)) == faults(range(10000, 10100))
     assert not faults(range(1, 8000, 7)) and set(kinds) <= set(vars(Injector))
+
+
+def test_new_seeds_have_each_command_and_keep_their_other_events(monkeypatch):
+    def events():
+        return [one for seed in range(10000, 10100) for one in schedules.generate(seed)["events"]]
+
+    commands = {one["command"] for one in events() if one["kind"] == "command"}
+    assert commands == set(schedules.COMMANDS) <= set(vars(Operator))
+    others = [one for one in events() if one["kind"] != "command"]
+    monkeypatch.setattr(schedules, "draw_commands", lambda *_: ())
+    assert events() == others
 
 
 @pytest.mark.parametrize(

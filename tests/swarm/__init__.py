@@ -6,6 +6,7 @@ scenarios                Clients that check their results: listings, floods, res
 events                   Reloads, restarts, partitions, stalled disks, floods, changes of servers
 settings                 Values of the reloadable keys
 sites, patroni, outside  The site, imitated Patroni members, a recursor and the checks' target
+database                 A real fence beside an imitated member
 oracles, evidence        The checks after the storm, and the examination of logs and stacks
 state, seed, series      The shared state of a seed, its phases, and the command
 

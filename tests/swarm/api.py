@@ -4,7 +4,7 @@ import base64
 from .definitions import check_definition, rules, service_definition
 from .dice import listed
 from .names import CHECKS, GOSSIP_KEYS, IDS, KEYS, LISTING, QUERIES, SCOPES, SERVICES, STATUSES
-from .names import TAGS, TARGET_PORT, TOKENS, UUIDS
+from .names import SYSTEM_ID, TAGS, TARGET_PORT, TOKENS, UUIDS
 from .request import Request, delete, get, post, put
 
 REQUESTS = {}
@@ -62,7 +62,8 @@ def patroni_record(swarm, dice):
         ("failover", {"leader": name, "member": other}),
         ("sync", {"leader": name, "sync_standby": dice.one(None, other, "*"), "quorum": 0}),
         ("history", [[1, 1 << 20, "no recovery target specified"]]),
-        ("initialize", dice.one(b"", b"7000000000000000001")),
+        ("history", [[n, 1 << 20, "before 2027-01-09 14:00:00+00"] for n in dice.some(range(9))]),
+        ("initialize", dice.one(b"", b"%d" % SYSTEM_ID)),
     )
     return dice.one(
         put("session/create", body | {"TTL": "15s"} | dice.fields(Checks=[]), scope + name),
@@ -345,6 +346,7 @@ def diagnostics(swarm, dice):
         post("internal/ui/harm/services", b"", **dice.fields(id="web", alone="")),
         put("operator/patroni/dismiss", key=key, member=swarm.node(dice)),
         put("operator/patroni/dismiss", key=key, **{"lost-member": swarm.node(dice)}),
+        put("operator/patroni/dismiss", key=key, clone=""),
         delete("kv/" + key.replace("leader", "lost-member-dismissed/"), recurse=""),
         get("/ui/%s.md" % dice.one("troubleshooting", "replica-down", "missing")),
     )
@@ -356,6 +358,7 @@ def operator(swarm, dice):
     coordinate = {"Vec": [dice.random()] * 8, "Error": 1, "Adjustment": 0, "Height": 0.001}
     return dice.one(
         get("operator/autopilot/" + dice.one("health", "state", "configuration")),
+        get("operator/autopilot/health", without=swarm.known(dice, "server")),
         get(dice.one("operator/raft/configuration", "catalog/datacenters", "connect/ca/roots")),
         get("agent/connect/ca/" + dice.one("roots", "leaf/web")),
         post("agent/connect/authorize", {"Target": "web"}),
@@ -393,7 +396,7 @@ def snapshot_save(swarm, dice):
 
 @listed(REQUESTS, 0.1)
 def snapshot_restore(swarm, dice):
-    options = dict.fromkeys(dice.some(["replace-acls", "report-acls"]), "")
+    options = dict.fromkeys(dice.some(["replace-acls", "report-acls", "require-backup"]), "")
     return put("snapshot", dice.choice(swarm.pools["snapshot"]), dc="dc1", **options)
 
 

@@ -14,7 +14,7 @@ from harness.topics import streaming
 
 from . import api
 from .dice import listed
-from .names import KEYS, SCOPES, SERVICES, TAGS
+from .names import ALIAS, KEYS, SCOPES, SERVICES, TAGS
 from .request import Request, connection, delete, get, put, read_response
 
 CLIENTS = {}
@@ -318,6 +318,7 @@ def question(swarm, dice):
     name = dice.one(
         "%s%s.service.%s" % (dice.one("", dice.choice(TAGS) + "."), service, domain),
         "%s.%s.service.%s" % (dice.one("primary", "replica"), dice.choice(SCOPES), domain),
+        "master.%s.service.%s" % (ALIAS, domain),
         "%s.query.%s" % (dice.one("q1", "q2", "geo-" + service), domain),
         "%s.node.%s" % (swarm.node(dice), domain),
         dice.one("a.example", "1.0.0.10.in-addr.arpa", "consul", "_web._tcp.service.consul"),

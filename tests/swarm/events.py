@@ -127,6 +127,21 @@ async def stop_with_patroni(swarm, dice, agent):
         await affect(swarm, dice, agent, [member.agent], stop_both)
 
 
+@listed(EVENTS, 3)
+async def fence_fault(swarm, dice, agent):
+    """The host's fence is frozen, reloaded, stopped or killed, and then runs again."""
+    if not agent.host.runs("fence"):
+        return
+    database = swarm.members_of[agent][0].database
+    fence = database.fence
+    await asyncio.to_thread(dice.one(fence.pause, fence.reload, fence.stop, fence.kill))
+    await dice.pause(10)
+    if fence.alive():
+        fence.resume()
+    else:
+        database.start_fence()
+
+
 @listed(EVENTS)
 async def crash(swarm, dice, agent):
     await asyncio.to_thread(agent.kill)

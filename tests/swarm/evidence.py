@@ -86,6 +86,9 @@ def examine_logs(swarm):
         exits = list(filter(ending.search, process.FAILURES))
         if len(exits) > reports:
             swarm.fail("a wrong exit without a report", exits)
+    for path in swarm.directory.glob("*-fence.log"):
+        for action in re.findall("stopping PostgreSQL|ending the lock early", path.read_text()):
+            swarm.confirm("fence that is " + action)
     for failure in process.FAILURES:
         if not re.match(r"agent on \S+ has (logged|ended|not ended)", failure):
             swarm.fail("the harness has found a fault", failure)

@@ -22,6 +22,7 @@ from .dice import Dice
 from .names import SERVICES
 
 STATE_PATHS = ("kv/?recurse&", "session/list?", "health/state/any?", "catalog/nodes?", "query?")
+IDLE_CLIENT_BYTES_MAX = 17 << 20  # Up to 16 MiB of watched responses are kept.
 COMPACT_FREE_BYTES = 16 << 20  # A store may keep this much, and half of its data's size.
 
 
@@ -202,6 +203,12 @@ def descriptors_leak(swarm, baseline):
         del growth["memfd:proconsul-store (deleted)"]  # Each mirror has a store.
         if growth["socket:"] > 8 or growth.total() - growth["socket:"] > 3:
             return agent.name, growth
+
+
+def client_memory_leaks(swarm):
+    """An account that is not settled would refuse more and more requests."""
+    used = {agent.name: agent.gauge("http.client_bytes") for agent in swarm.agents}
+    return {name: size for name, size in used.items() if size > IDLE_CLIENT_BYTES_MAX}
 
 
 def store_is_not_compacted(swarm):

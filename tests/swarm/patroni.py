@@ -22,6 +22,7 @@ class ImitatedMember:
         self.token = swarm.management_token
         self.last_seen = 0  # when it has last read the cluster's keys
         self.is_stopping = False  # Its loop has ended, and its REST API hangs.
+        self.database = None  # Only a member with a fence has one.
 
     def file_definition(self, dice):
         """Returns a service for the agent's configuration that checks this member."""
@@ -81,18 +82,32 @@ class ImitatedMember:
             self.standby = dice.choice(self.swarm.agents).name
             config = dice.one({}, {}, {"pause": True}, {"standby_cluster": {"host": "h"}})
             config |= dice.fields(failsafe_mode=True, retry_timeout=3)
+            if self.database:
+                config["failsafe_mode"] = dice.chance(0.9)
             config["synchronous_mode_strict"] = dice.chance(0.8)
             config["proconsul"] = {"early_failover": 3, "max_replica_lag": "1s"}
             await self.write("config", config | {"loop_wait": 1, "synchronous_mode": True})
             await self.write("sync", {"leader": name, "sync_standby": self.standby})
+            await self.write_topology(dice)
         is_demoted = self.swarm.storming and dice.chance(0.1)  # It keeps the lock meanwhile.
         self.role = "primary" if leads and not is_demoted else "replica"
+        if self.database:
+            self.database.take_role(self.role)
         if leads or dice.chance(0.3) or not self.swarm.storming:
             self.position, self.timeline = (
                 self.swarm.position << 20,
                 self.swarm.timelines[self.scope],
             )
         await self.publish(leads)
+
+    async def write_topology(self, dice):
+        """Lists the members for the fences, and the timelines, of which some are abandoned."""
+        members = [one for all_of_host in self.swarm.members_of.values() for one in all_of_host]
+        running = [one for one in members if one.scope == self.scope and one.session]
+        await self.write("failsafe", {one.agent.name: one.url + "patroni" for one in running})
+        reason = dice.one("no recovery target specified", "before 2027-01-09 14:00:00+00")
+        timelines = range(1, self.swarm.timelines[self.scope])
+        await self.write("history", [[n, self.swarm.position << 20, reason] for n in timelines])
 
     async def change_ttl(self, dice):
         """A session's TTL is fixed, so Patroni replaces its session, and takes its lock again."""
@@ -125,6 +140,8 @@ class ImitatedMember:
             await self.send(put("agent/service/register", service))
 
     async def run(self, dice):
+        if self.database:
+            self.database.start_fence()
         while True:
             async with await serve(self.respond, self.agent.address, self.port):
                 while not (self.swarm.storming and dice.chance(0.08)):

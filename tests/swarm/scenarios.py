@@ -14,7 +14,7 @@ from harness import BINARY, run_program
 from . import api
 from .clients import CLIENTS
 from .dice import listed
-from .names import LISTING, PATRONI_USER_AGENT, SCRATCH, SCRATCH_NODE
+from .names import ALIAS, LISTING, PATRONI_USER_AGENT, SCOPES, SCRATCH, SCRATCH_NODE
 from .request import BROKEN, connection, delete, get, plain_body, put, read_response
 
 NODE_SERVICES_MAX = 10_000
@@ -138,11 +138,13 @@ async def compressed_reader(swarm, dice, agent):
 @alone
 async def unread_responses(swarm, dice, agent, scratch):
     """The responses exceed the 96 MiB of one address, so the later ones wait for memory. They share
-    no body, because their tags differ. The Unix socket takes only a small part of each."""
+    no body, because their tags differ. The Unix socket takes only a small part of each. The
+    agent closes the connections that read nothing for over 5 s."""
     for number in range(4):
         if not await swarm.insist(agent, put(scratch.path + str(number), bytes(500_000))):
             return
     requests = [get(scratch.path, recurse="", tag=number) for number in range(45)]
+    seconds = dice.one(3, 5, 9)
 
     async def read_late(request, abandons):
         with contextlib.suppress(*BROKEN):
@@ -150,7 +152,7 @@ async def unread_responses(swarm, dice, agent, scratch):
                 async with connection(agent.data_dir + ".http") as (reader, writer):
                     swarm.prepare(agent, request)
                     writer.write(request.wire())
-                    await asyncio.sleep(5)
+                    await asyncio.sleep(seconds)
                     return None if abandons else await read_response(reader)
 
     responses = await asyncio.gather(*(read_late(one, dice.chance(0.5)) for one in requests))
@@ -280,6 +282,27 @@ async def write_flood(swarm, dice, agent, scratch):
             await scratch.expect(request.path in stored, "write stored in a flood")
 
 
+@listed(CLIENTS, 0.3)
+@alone
+async def failed_writes(swarm, dice, agent, scratch):
+    """A write that has failed or was abandoned takes no effect after a later one has succeeded."""
+    if "trial" in swarm.variants:  # The rule needs feature level 11.
+        return
+    absent = set()
+    for number in range(10):
+        write = put("%sfailed/%d" % (scratch.path, number))
+        with contextlib.suppress(*BROKEN):
+            await asyncio.wait_for(swarm.exchange(agent, write), dice.one(0.002, 0.02, 1))
+        if not swarm.storming:
+            break
+        if await swarm.call(agent, put(scratch.path + "later")):
+            if (stored := await scratch.keys("failed/")) is not None:
+                absent |= {write.path} - stored
+    await dice.pause(10)
+    if absent and (stored := await scratch.keys("failed/")) is not None:
+        await scratch.expect(not absent & stored, "failed write that stays without effect")
+
+
 # --- Restores ---
 
 
@@ -363,3 +386,55 @@ async def snapshot_commands(swarm, dice, agent, _):
         options = ["-dry-run", *dice.some(["-replace-acls"])]
         if await run_command(swarm, agent, "snapshot", "restore", *options, path):
             swarm.confirm("dry run of a restore")
+
+
+@listed(CLIENTS, 0.05)
+@alone
+async def key_restore_command(swarm, dice, agent, scratch):
+    path, key = str(swarm.directory / "key.snap"), scratch.prefix + "single"
+    if not await swarm.call(agent, put("kv/" + key)):
+        return
+    if await run_command(swarm, agent, "snapshot", "save", path):
+        await swarm.call(agent, dice.one(delete, put)("kv/" + key))
+        if await run_command(swarm, agent, "snapshot", "restore", "-key=" + key, path):
+            if (stored := await scratch.keys("")) is not None:
+                await scratch.expect("kv/" + key in stored, "key restored alone")
+
+
+@listed(CLIENTS, 0.5)
+@alone
+async def cluster_command(swarm, dice, agent, _):
+    """Any result is correct, because the cluster may stop or begin to run at any time."""
+    scope = dice.choice(SCOPES)
+    config, leader = "service/%s/config" % scope, "service/%s/leader" % scope
+    # Nothing listens on the first port, so the command turns to the second.
+    addresses = "-http-addr=https://%s:1,%s:%d" % (agent.address, *agent.endpoint("https"))
+    until = "-until=" + dice.one("ok", "servers", "fenced", "primary", "replica=" + agent.name)
+    command, *arguments = dice.one(
+        ("kv history", *dice.some([addresses, "-erase"]), config),
+        ("kv history", "-restore=%d" % dice.randint(1, 4), *dice.some(["-force"]), config),
+        ("kv put", addresses, leader, agent.name),
+        ("kv delete", *dice.one([leader], ["-recurse", "service/" + scope])),
+        ("maint", dice.one("-enable", "-disable"), "-service=%s/%s" % (scope, agent.name)),
+        ("services deregister", "-id=%s/%s" % (scope, agent.name)),
+        ("alias set", *dice.some(["-force"]), ALIAS, scope),
+        ("status", addresses, "-timeout=3s", until, scope),
+    )
+    if await run_command(swarm, agent, *command.split(), *arguments) is not None:
+        swarm.confirm(command + " command")
+
+
+@listed(CLIENTS, 0.2)
+@alone
+async def installed_files(swarm, dice, agent, _):
+    """A host's record of installed files is replaced while the agents report their digests."""
+    if "generated" not in swarm.variants:
+        return
+    record = agent.config_dir / "installed/patroni.sha256"
+    record.parent.mkdir(exist_ok=True)
+    names = dice.some([record, agent.config_dir / "site.hcl", "/missing", "patroni-pg.yml"])
+    text = "".join(
+        "%s  %s\n" % (dice.randbytes(32).hex(), name) for name in names * dice.one(1, 99)
+    )
+    record.write_text(text[: dice.one(None, None, 70)])
+    await run_command(swarm, agent, "site", "status", "-dir=%s" % agent.config_dir.parents[1])

@@ -17,7 +17,8 @@ these cases:
 - A default fails: a primary's name can be cached, a failed handler does not run again, a server has
   no backup, or a reload chooses the wrong one of a saved and a configured token.
 - The feature level stays low without a reason, or alias checks are no longer evaluated.
-- An idle agent has leaked descriptors, keeps the memory of deleted data, or keeps using the CPU.
+- An idle agent has leaked descriptors, keeps the memory of deleted data or of former clients, or
+  keeps using the CPU.
 """
 import argparse
 import asyncio
@@ -71,8 +72,9 @@ def start_lasting_tasks(swarm):
         swarm.spawn(watch(swarm, agent, "kv/" + LISTING, {"recurse": ""} | dice.fields(stale="")))
         if "quiet" in swarm.variants:
             continue
-        for member in dice.some(swarm.members_of[agent]):
-            swarm.spawn(member.run(dice.fork()))
+        for member in swarm.members_of[agent]:
+            if dice.chance(0.8 if member.database else 0.4):
+                swarm.spawn(member.run(dice.fork()))
     return set(swarm.tasks)
 
 
@@ -200,6 +202,7 @@ async def converge(swarm, lasting, baseline):
     reload_all(swarm, lambda _: {"raft_snapshot_interval": "1h"})
     await asyncio.gather(
         expect_no(swarm, oracles.descriptors_leak, baseline),
+        expect_no(swarm, oracles.client_memory_leaks),
         expect_no(swarm, oracles.store_is_not_compacted, seconds=IDLE_S),
         expect_no(swarm, oracles.idle_agent_spins, seconds=IDLE_S),
     )
@@ -229,9 +232,11 @@ def finish(swarm):
         # After a crash, the events of the other agents have not run to their end.
         if agent in swarm.busy:
             agent.kill()
+            agent.host.kill("fence")
     for clone in swarm.clones:
         clone.kill()
-    process.close_processes((agent.process for agent in swarm.agents), patience(swarm))
+    programs = [one for agent in swarm.agents for one in agent.host.programs.values()]
+    process.close_processes(programs, patience(swarm))
     evidence.examine_logs(swarm)
     evidence.examine_terms(swarm)
 

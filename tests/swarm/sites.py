@@ -11,6 +11,7 @@ from harness.agent import Agent, Sockets
 from harness.topics import federation, shims, site_files
 
 from . import settings
+from .database import ImitatedDatabase
 from .definitions import rules
 from .names import GOSSIP_KEYS, HTTPS_PORT, LISTING, SCOPES, TOKENS
 from .patroni import ImitatedMember
@@ -18,6 +19,7 @@ from .patroni import ImitatedMember
 # The variants of the site. A seed can have several.
 VARIANTS = "tls acl encrypt dc2 auto-encrypt generated".split()
 VARIANTS += "tight-limits activation auto-reload statsd backups quiet cloud surplus trial".split()
+VARIANTS += ["fence"]
 
 ENVIRONMENT = {
     "ASAN_OPTIONS": "handle_abort=1:quarantine_size_mb=64",
@@ -133,6 +135,9 @@ def configure(swarm, stack, agent):
     if "generated" in swarm.variants and not agent.is_server:
         for member in swarm.members_of[agent]:
             use_site_token(swarm, member)
+    if "fence" in swarm.variants:  # The harness has one fence for each host.
+        member = swarm.members_of[agent][0]
+        member.database = ImitatedDatabase(member, ENVIRONMENT)
 
 
 def add_clone(swarm, agent):
@@ -176,6 +181,7 @@ def start(swarm):
     for site in swarm.sites:
         site.wait_leader()
         site.settle()
+    swarm.pools["server"].extend(server.node_id() for server in swarm.sites[0].servers)
     server = swarm.agents[0]
     if "acl" in swarm.variants:
         policy = insist(server, "PUT", "/v1/acl/policy", {"Name": "n1", "Rules": rules(swarm.dice)})

@@ -7,7 +7,9 @@
 #include "server/state/tables/key_history.h"
 
 #include <assert.h>
+#include <string.h>
 
+#include "kv/util/macros.h"
 #include "server/state/patroni/patroni_json.h"
 #include "server/state/patroni/patroni_read.h"
 #include "server/state/tables/acl.h"
@@ -284,6 +286,11 @@ static void version_sign(struct store_txn *txn, struct key_version *version,
     }
 }
 
+static struct key_history_recorder *recorder_of(const struct store_txn *txn)
+{
+    return CONTAINER_OF(txn->kv_hook, struct key_history_recorder, hook);
+}
+
 /* Stores the key's present state, unless the history has it. `origin` may be NULL. */
 static void history_follow(struct store_txn *txn, struct slice key,
                            const struct journal_entry *origin)
@@ -299,19 +306,29 @@ static void history_follow(struct store_txn *txn, struct slice key,
     }
     history_store(txn, key, &history, KEY_HISTORY_KEY_BYTES_MAX);
     key_history_trim(txn);
+    recorder_of(txn)->unrelated_size = 0;
 }
 
 /* Returns the size of the key's deepest directory below which a history exists, including its
- * slash, or 0. Most deleted keys are far from any cluster, and need only one lookup. */
+ * slash, or 0. Most deleted trees are far from any cluster, and need one lookup in all. */
 static size_t directory_with_history(struct store_txn *txn, struct slice key)
 {
+    struct key_history_recorder *recorder = recorder_of(txn);
     size_t found = 0;
 
+    if (recorder->unrelated_size > 0 &&
+        slice_starts_with(key, slice_from(recorder->unrelated, recorder->unrelated_size))) {
+        return 0;
+    }
     for (size_t size = 1; size <= min_u64(key.size, PRIMARY_KEY_BYTES_MAX); size++) {
         if (key.data[size - 1] != '/') {
             continue;
         }
         if (!store_has_prefix(txn, STORE_KEY_HISTORY, slice_from(key.data, size))) {
+            if (found == 0 && size <= sizeof(recorder->unrelated)) {
+                memcpy(recorder->unrelated, key.data, size);
+                recorder->unrelated_size = size;
+            }
             break;
         }
         found = size;
@@ -324,9 +341,6 @@ static void erase_removed(struct store_txn *txn, struct slice key)
 {
     struct patroni_key bytes;
 
-    if (!store_has(txn, STORE_KEY_HISTORY_SIZE, SLICE_EMPTY)) {
-        return;
-    }
     for (size_t size = directory_with_history(txn, key); size-- > 0;) {
         const struct slice prefix = slice_from(key.data, size);
 
@@ -349,10 +363,7 @@ static void recorder_before(struct store_txn *txn, struct slice key)
 
 static void recorder_after(struct store_txn *txn, struct slice key, bool deleted)
 {
-    static_assert(offsetof(struct key_history_recorder, hook) == 0, "the cast below");
-    const struct key_history_recorder *recorder = (const void *)txn->kv_hook;
-
-    history_follow(txn, key, recorder->origin);
+    history_follow(txn, key, recorder_of(txn)->origin);
     if (deleted) {
         erase_removed(txn, key);
     }
@@ -361,6 +372,7 @@ static void recorder_after(struct store_txn *txn, struct slice key, bool deleted
 void key_history_record(struct key_history_recorder *recorder, struct store_txn *txn,
                         const struct journal_entry *origin)
 {
-    *recorder = (struct key_history_recorder){{recorder_before, recorder_after}, origin};
+    *recorder =
+        (struct key_history_recorder){.hook = {recorder_before, recorder_after}, .origin = origin};
     txn->kv_hook = &recorder->hook;
 }

@@ -239,6 +239,38 @@ static void the_history_has_the_last_states_after_any_writes(void **state)
     fixture_close(&fixture);
 }
 
+static void a_cluster_that_comes_and_goes_in_one_transaction_leaves_no_history(void **state)
+{
+    static const struct {
+        enum txn_verb verb;
+        const char *name, *value;
+    } steps[] = {
+        {TXN_SET, "notes", ""},
+        {TXN_DELETE, "notes", ""},
+        {TXN_SET, "initialize", "7300000000000000001"},
+        {TXN_SET, "config", "{}"},
+        {TXN_DELETE_TREE, "", ""},
+    };
+    struct buffer ops = {0}, command = {0};
+    struct fixture fixture;
+
+    (void)state;
+    fixture_open(&fixture);
+    fixture_begin(&fixture);
+    for (size_t i = 0; i < ARRAY_COUNT(steps); i++) {
+        txn_op_encode(&ops, &(struct txn_op){.kind = TXN_KV,
+                                             .verb = steps[i].verb,
+                                             .key = key_of(0, steps[i].name),
+                                             .value = text(steps[i].value)});
+    }
+    command_encode_txn(&command, buffer_slice(&ops));
+    assert_true(apply(&fixture, &command).ok);
+    assert_false(store_has_prefix(&fixture.txn, STORE_KEY_HISTORY, key_of(0, "")));
+    buffer_deinit(&ops);
+    fixture_abort(&fixture);
+    fixture_close(&fixture);
+}
+
 /* --- levels and limits --- */
 
 static void the_first_edit_after_an_upgrade_can_be_undone(void **state)
@@ -340,6 +372,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(the_history_has_the_last_states_after_any_writes),
+        cmocka_unit_test(a_cluster_that_comes_and_goes_in_one_transaction_leaves_no_history),
         cmocka_unit_test(the_first_edit_after_an_upgrade_can_be_undone),
         cmocka_unit_test(no_write_displaces_the_previous_value),
         cmocka_unit_test(a_full_history_refuses_nothing_and_spares_small_ones),

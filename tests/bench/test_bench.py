@@ -260,7 +260,7 @@ def test_the_wide_benchmark_rejects_a_wrong_response(wrong):
     responses = iter([number != wrong for number in range(51)])
     table = wide_report.Report(["product"], peers=[])
     options = types.SimpleNamespace(rows="", seconds=3600)
-    bench = wide_bench.Bench([IdleProduct()], options, table, recursor=None)
+    bench = wide_bench.Bench([IdleProduct()], options, table, recursor=None, run=0)
     with pytest.raises(wide_bench.WrongResponse):
         bench.row("row", lambda _: wide_bench.Job(lambda: next(responses), bool), most=10)
     assert not table.runs

@@ -54,15 +54,21 @@ def run_round(job, seconds, most):
 
 
 class Bench:
-    """The sites of all programs, which take turns in each round of a row."""
+    """The sites of all programs, which take turns in each round of a row. `run` counts from 0."""
 
-    def __init__(self, products, options, report, recursor):
-        self.products, self.options, self.report = products, options, report
+    def __init__(self, products, options, report, recursor, run):
+        self.products, self.options, self.report, self.run = products, options, report, run
         self.recursor = recursor  # the UDP socket that the agents know as their recursor
         self.prepared = set()
 
     def scaled(self, count):
         return max(1, round(count * self.options.size))
+
+    def in_turn(self, number=0):
+        """Returns the products in their order for a round. Each run and round has another first
+        one, because a product can be slowed by what the one before it has left to do."""
+        first = (self.run + number) % len(self.products)
+        return self.products[first:] + self.products[:first]
 
     def wants(self, name):
         return re.search(self.options.rows, name)
@@ -108,8 +114,10 @@ class Bench:
             return
         jobs = {one: job for one in self.products if (etcd or not one.etcd) and (job := make(one))}
         walls, cpus = collections.defaultdict(list), collections.defaultdict(list)
+        last_responses = {}
         for number in range(-1 if rounds == ROUNDS else 0, rounds):
-            for product, job in jobs.items():
+            for product in filter(jobs.get, self.in_turn(number)):
+                job = jobs[product]
                 if before:
                     before(product)
                 start, began = product.cpu_ms(), now()
@@ -119,6 +127,7 @@ class Bench:
                 for response in responses:
                     text = f"{name}: {product.program} gave a wrong response: {response!r:.400}"
                     require(job.is_right(response), text)
+                last_responses[product] = responses[-1]
                 if number >= 0:
                     walls[product] += times
                     cpus[product].append(max(used / len(times), 0.001))
@@ -127,7 +136,7 @@ class Bench:
                 {product: statistics.median(values) for product, values in figures.items()}
                 for figures in (walls, cpus)
             ]
-            self.show(name, *medians, floor, response)
+            self.show(name, *medians, floor, last_responses.get(self.products[-1]))
 
     def calls(self, name, work, is_right, target="leader", **options):
         """A row whose work(client) and is_right(client, response) use one connection."""

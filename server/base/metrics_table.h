@@ -127,7 +127,7 @@ METRIC(PATRONI_PREDICTION, GAUGE, "patroni.prediction", "",
 METRIC(PATRONI_PRIMARY, GAUGE, "patroni.primary", "",
        "1 for the member that holds each cluster's leader lock")
 METRIC(PATRONI_REPLICA_OMITTED, GAUGE, "patroni.replica_omitted_time_seconds", "",
-       "Unix time since which each replica that is omitted for readers has not been current")
+       "For each replica that DNS omits for readers, the Unix time when it became out of date")
 METRIC(PATRONI_STATUS, GAUGE, "patroni.status", "", "1 for each status that a cluster has")
 METRIC(PATRONI_CLUSTERS, GAUGE, "patroni.clusters", "",
        "Patroni clusters, as counted by the leader")
@@ -204,7 +204,8 @@ METRIC(RAFT_STATE_LEADER, COUNTER, "raft.state.leader", "",
        "Times that this server became the leader")
 METRIC(RAFT_TERM, GAUGE, "raft.term", "", "Current Raft term")
 METRIC(RAFT_TIME_WITHOUT_LEADER, COUNTER, "raft.time_without_leader", "",
-       "Milliseconds during which this server knew of no leader, without most of its stalls")
+       "Milliseconds during which this server knew of no leader, counting at most 600 ms for "
+       "each time that its process was paused")
 METRIC(RAFT_HEARTBEAT_TIMEOUT, COUNTER, "raft.transition.heartbeat_timeout", "",
        "Times that this server timed out waiting for the leader's heartbeat")
 METRIC(RAFT_UNPLANNED_ELECTIONS, COUNTER, "raft.unplanned_elections", "",

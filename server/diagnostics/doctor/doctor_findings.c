@@ -80,9 +80,9 @@ static const struct kind {
     [DOCTOR_LOG_CONFLICT] =
         {"log-conflict", CRITICAL, QUICK | PUBLIC,
          "The Raft log on {Nodes} contradicts that of a leader.",
-         "A server's disk was probably restored from a snapshot. The named servers may be the ones "
-         "that have the majority's writes, so do not remove their data yet. Start all servers, "
-         "which lets a majority decide, and follow docs/how-to/recovery.md#lost-writes."},
+         "A server's disk was probably restored from a snapshot. The leader's log may be the wrong "
+         "one, so do not remove any server's data yet. Start all servers, which lets a majority "
+         "decide, and follow docs/how-to/recovery.md#lost-writes."},
     [DOCTOR_WRITES_LOST] =
         {"writes-lost", CRITICAL, QUICK | PUBLIC,
          "Acknowledged writes were lost within the last hour, as the Raft log on {Nodes} showed.",
@@ -101,19 +101,24 @@ static const struct kind {
         {"size-unknown", WARNING, REPORTED | PUBLIC,
          "The site's intended size is unknown, so leave_on_terminate has no effect on {Nodes}.",
          "Replacing the servers could lose quorum. Run `proconsul operator autopilot set-config "
-         "-min-quorum=N`, where N is the number of servers that will stay."},
+         "-min-quorum=N`, where N is the number of servers that will stay. The intended size is "
+         "the larger of autopilot's min_quorum and the servers' bootstrap_expect."},
     [DOCTOR_SIZE_OUTDATED] =
         {"size-outdated", WARNING, REPORTED | PUBLIC,
          "The site has had more voters than its intended size of {Detail} for 30 minutes, so a "
          "server with leave_on_terminate may lose its vote when it stops.",
          "If you are replacing servers, change nothing. Otherwise run `proconsul operator "
-         "autopilot set-config -min-quorum=N`, where N is the number of servers that will stay."},
+         "autopilot set-config -min-quorum=N`, where N is the number of servers that will stay. "
+         "The intended size is the larger of autopilot's min_quorum and the servers' "
+         "bootstrap_expect."},
     [DOCTOR_SIZE_EXCEEDED] =
         {"size-exceeded", INFO, REPORTED | PUBLIC,
          "The site has more voters than its intended size of {Detail}, so a server with "
          "leave_on_terminate may lose its vote when it stops.",
          "If you are replacing servers, change nothing. Otherwise run `proconsul operator "
-         "autopilot set-config -min-quorum=N`, where N is the number of servers that will stay."},
+         "autopilot set-config -min-quorum=N`, where N is the number of servers that will stay. "
+         "The intended size is the larger of autopilot's min_quorum and the servers' "
+         "bootstrap_expect."},
     [DOCTOR_BOOTSTRAP_SET] =
         {"bootstrap-set", WARNING, QUICK | PUBLIC,
          "The server on {Nodes} is in bootstrap mode, although there are several servers.",
@@ -184,7 +189,8 @@ static const struct kind {
         {"host-cloned", WARNING, QUICK | REPORTED | VARYING,
          "Two hosts run with the name or node ID of {Nodes}, at {Detail}.",
          "One is probably a clone, and can overwrite the other's services and checks. Find out by "
-         "its address which one is the clone, and stop its agent before its Patroni."},
+         "its address which one is the clone. Stop its agent before its Patroni, which could "
+         "otherwise give up the original's lock."},
     [DOCTOR_MEMBER_FAILED] =
         {"member-failed", WARNING, QUICK | BRIEF, "The agent on {Nodes} is unreachable.",
          "Start the agent or fix its network. If the host is permanently lost, remove it with "
@@ -287,7 +293,7 @@ static const struct kind {
         {"registration-lost", WARNING, REPORTED,
          "The registration of {Detail} on {Nodes} is lost, so its instance is missing or "
          "unchecked. "
-         "Maintenance mode and noloadbalance cannot reach such an instance.",
+         "Maintenance mode and noloadbalance cannot take an unchecked instance out of DNS.",
          PATRONI_REGISTRATION_ADVICE},
     [DOCTOR_DNS_DENIED] = {"dns-denied", CRITICAL, ASKED | BRIEF | VARYING,
                            "DNS on {Nodes} does not resolve {Detail}.",
@@ -312,7 +318,8 @@ static const struct kind {
     [DOCTOR_DNS_CANNOT_ASK] =
         {"dns-cannot-ask-patroni", INFO, REPORTED,
          "The agent on {Nodes} cannot reach Patroni's REST API for {Detail}.",
-         "It may name a former primary while it or that member cannot reach the servers. Open the "
+         "The agent asks that API who the primary is when its own host or the member's is cut off "
+         "from the servers. Without a response, its DNS may then name a former primary. Open the "
          "API's port to this host. With TLS, the host must trust the API's CA."},
     [DOCTOR_PATRONI_REJECTED] =
         {"patroni-config-rejected", WARNING, 0,
@@ -333,9 +340,9 @@ static const struct kind {
     [DOCTOR_PATRONI_TIMING] =
         {"patroni-timing", WARNING, 0,
          "Patroni cluster {Cluster} has a ttl below loop_wait + 2 * retry_timeout.",
-         "Patroni 3.2 and later shorten the other two. With an earlier one, the lock can expire "
-         "while the primary is still running. Raise ttl to at least {Detail} with `patronictl "
-         "edit-config`."},
+         "Patroni 3.2 and later shorten loop_wait and retry_timeout to fit. With an earlier "
+         "release, the lock can expire while the primary is still running. Raise ttl to at least "
+         "{Detail} with `patronictl edit-config`."},
     [DOCTOR_PATRONI_DENIED] = {"patroni-denied", WARNING, REPORTED,
                                "Requests that Patroni sends to the agent on {Detail} are denied.",
                                "That member may be unable to hold the lock or to register its "
@@ -344,8 +351,8 @@ static const struct kind {
     [DOCTOR_PATRONI_OPEN_API] =
         {"patroni-open-api", WARNING, 0,
          "The REST API of Patroni cluster {Cluster} on {Nodes} accepts changes without a password.",
-         "Whoever reaches it, as {Detail} does, can reconfigure the cluster and run commands on "
-         "its hosts. Add a password in the order of "
+         "The server {Detail} has tested that. Whoever reaches the API can reconfigure the cluster "
+         "and run commands on its hosts. Add a password, on the primary first, as in "
          "docs/how-to/patroni-settings.md#protect-the-rest-api."},
     [DOCTOR_PATRONI_HBA_LOCKOUT] =
         {"patroni-pg-hba-lockout", WARNING, 0,
@@ -354,8 +361,8 @@ static const struct kind {
          "`patronictl edit-config`. If the members' files have their own list, delete this one."},
     [DOCTOR_PATRONI_HBA_IGNORED] =
         {"patroni-pg-hba-ignored", WARNING, 0,
-         "Patroni cluster {Cluster} has a pg_hba in its dynamic configuration, which {Detail} "
-         "ignores.",
+         "Patroni cluster {Cluster} has a pg_hba in its dynamic configuration, which the member "
+         "{Detail} ignores.",
          "The list in that member's file takes precedence. Put the rules into the site's local "
          "settings and delete the dynamic list, or follow "
          "docs/how-to/upgrade-cluster.md#move-pg_hba-to-the-dynamic-configuration."},
@@ -399,7 +406,7 @@ static const struct kind {
     [DOCTOR_EARLY_NOT_ARMED] =
         {"early-failover-not-armed", WARNING, SWITCHOVER,
          "Early failover is not armed for Patroni cluster {Cluster}: {Detail}.",
-         "A failover waits for the TTL. The web UI and docs/reference/fence.md explain this "
+         "A failover may wait for the TTL. The web UI and docs/reference/fence.md explain this "
          "state."},
     [DOCTOR_EARLY_ARMED] = {"early-failover-armed", INFO, 0,
                             "Early failover is armed for Patroni cluster {Cluster}.",

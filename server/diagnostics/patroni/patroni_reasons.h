@@ -167,7 +167,7 @@ REASON(API_SILENT, "api-silent", NONE, UNKNOWN, DEGRADED, DOWN, "replica-down",
        "of its REST API is valid.")
 REASON(REGISTRATION_LOST, "registration-lost", NONE, UNKNOWN, DEGRADED, NONE, "name-missing",
        "The registration of {Subject} is lost, so its instance is missing or has no check. "
-       "Maintenance mode and noloadbalance cannot reach such an instance.",
+       "Maintenance mode and noloadbalance cannot take an unchecked instance out of DNS.",
        PATRONI_REGISTRATION_ADVICE)
 REASON(SUCCESSOR_NOT_IN_DNS, "successor-not-in-dns", NONE, UNKNOWN, DEGRADED, NONE, "name-missing",
        "Patroni could promote {Subject}, but DNS would not name it while it fails the check "

@@ -38,8 +38,8 @@ def load_module():
 
 @pytest.mark.parametrize(
     "host, healthy, restarts",
-    [("a", "abc", 2), ("a", "ab", 1), ("a", None, 2), ("client", "a", 2)],
-    ids=["spare server", "needed server", "server without a leader", "client agent"],
+    [("a", "abc", 2), ("a", "ab", 1), ("new", "ab", 1), ("a", None, 2), ("client", "a", 2)],
+    ids=["spare server", "needed server", "renamed server", "no leader", "client agent"],
 )
 def test_the_undo_of_a_restart_keeps_the_quorum(agent, host, healthy, restarts):
     """The check of the connections also fails if another server dies during it."""
@@ -47,7 +47,7 @@ def test_the_undo_of_a_restart_keeps_the_quorum(agent, host, healthy, restarts):
         agent["proconsul"].get.side_effect = agent["NotReady"]("no leader")
     else:
         servers = [{"Name": name, "Voter": True, "Healthy": name in healthy} for name in "abc"]
-        agent["proconsul"].get.return_value = {"Servers": servers}
+        agent["proconsul"].get.return_value = {"Servers": servers, "Config": {"NodeName": "a"}}
     files = {} if host == "client" else {"server.hcl": ""}
     module, connections = mock.Mock(params={"name": host, "files": files}), mock.Mock()
     connections.check.side_effect = agent["Failure"]("c (host-silent)")

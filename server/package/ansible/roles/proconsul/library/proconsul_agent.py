@@ -34,7 +34,12 @@ def check_quorum(module):
         return
     servers = proconsul.get(module, "/v1/operator/autopilot/health")["Servers"]
     voters = [server for server in servers if server["Voter"]]
-    others = [server for server in voters if server["Name"] != module.params["name"]]
+    # A host that is being renamed still runs under its old name.
+    own_names = (
+        module.params["name"],
+        proconsul.get(module, "/v1/agent/self")["Config"]["NodeName"],
+    )
+    others = [server for server in voters if server["Name"] not in own_names]
     healthy = [server["Name"] for server in others if server["Healthy"]]
     needed = len(voters) // 2 + 1
     if re.search(r"(?m)^bootstrap_expect = [12]$", module.params["files"].get("server.hcl", "")):

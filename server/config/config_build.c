@@ -373,11 +373,12 @@ static void build_backup(struct config_builder *builder)
     struct config_backup *backup = &builder->config->reloadable.backup;
     const bool chosen = builder_get(builder, "backup.directory") != NULL;
     const char *offered = getenv("PROCONSUL_BACKUP_DIRECTORY");
+    const bool applies = offered != NULL && builder->config->server && !builder->dev;
+    const struct slice directory =
+        slice_from_text(builder_text(builder, "backup.directory", applies ? offered : ""));
 
-    backup->by_default = !chosen && offered != NULL && builder->config->server && !builder->dev;
-    const struct slice directory = slice_from_text(
-        builder_text(builder, "backup.directory", backup->by_default ? offered : ""));
-
+    /* A generated site names the same directory, and its operator has not chosen it either. */
+    backup->by_default = applies && slice_equal(directory, slice_from_text(offered));
     if (!slice_copy_text(directory, backup->directory, CONFIG_BACKUP_PATH_BYTES)) {
         builder_fail(builder, "backup.directory must be shorter than %d bytes",
                      CONFIG_BACKUP_PATH_BYTES);

@@ -347,18 +347,21 @@ def test_the_oldest_backups_make_space_on_a_volume_of_their_own(tmp_path):
         assert "only 5 of 48 fit" in result.stdout
 
 
-def test_the_default_directory_leaves_a_margin_on_another_volume():
-    """That volume may be the system's or a database's. A directory that is set may fill its own."""
+@pytest.mark.parametrize("named", [False, True], ids=["unnamed", "named, as in a generated site"])
+def test_the_default_directory_leaves_a_margin_on_another_volume(named):
+    """That volume may be the system's or a database's. Any other directory may fill its own."""
     cluster = Site(1, {**PATIENT, "backup": {"interval": "1s"}})
     server = cluster.servers[0]
     disk = SmallDisk(server, "other", 64)
     disk.fill(left_kib=8 << 10)
     server.options["env"] = os.environ | {"PROCONSUL_BACKUP_DIRECTORY": disk.path}
+    if named:
+        cluster.extra["backup"]["directory"] = disk.path
     with cluster:
         wait_for("the failure", lambda: disk.path in status(server)["Error"], 60)
         assert not backups(disk.path, server)
         assert {"backup-failed", "backup-overdue"} & set(findings(server))
-        change(server, directory=disk.path)
+        change(server, directory=disk.path + "/chosen")
         wait_backups(server)
 
 

@@ -59,7 +59,7 @@ static void report_add_agent_ca(const struct daemon *daemon, struct certificate_
             .seconds_left = left_s,
             .state = CERTIFICATE_EXPIRING,
             .problem = "the CA of auto_encrypt expires soon; give its successor to the HTTPS "
-                       "clients of the client agents, see docs/how-to/security.md"};
+                       "clients of the client agents, see docs/how-to/by-hand.md"};
     }
 }
 

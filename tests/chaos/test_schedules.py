@@ -47,6 +47,14 @@ def test_the_fence_stops_a_primary_that_patroni_cannot():
         assert not list(fences.overlaps(run.history))
 
 
+def test_an_operators_commands_are_harmless():
+    """A key is restored before the first fault, so those four commands must succeed."""
+    directory = run_campaign("commands", "--seeds 8008")
+    (run,) = campaign.Seed(directory / "recommended", 8008, ["proconsul"]).conclusive("proconsul")
+    commands = run.history["commands"]
+    assert [status for _, _, words, status, _ in commands if "alias" not in words] == [0] * 4
+
+
 def test_no_name_leads_to_another_database_after_changes():
     # A replica returns with another scope, another as a copy, and a primary gets another address.
     run_campaign("changes", "--seeds 4005,4006,4013")

@@ -119,6 +119,29 @@ static json_t *rules_change(struct site *site, const json_t *old, const json_t *
     return site_keep(site, json_pack("[oo]", drop, add));
 }
 
+/* Returns the cluster with the delay that its superseded files have, because the operator may have
+ * changed early_failover before the first run of this version. */
+static const json_t *with_former_delay(struct site *site, const char *scope)
+{
+    static const char key[] = "\n      early_failover: ";
+    const json_t *cluster = json_object_get(site->clusters, scope);
+    const char *host;
+
+    for (size_t i = 0; (host = site_item(cluster, "hosts", i)) != NULL; i++) {
+        const char *name = site_format(site, "hosts/%s/config-%s.yml", host, scope);
+        const char *text = json_string_value(json_object_get(site->changes, name));
+
+        if (text != NULL) {
+            const char *line = strstr(text, key);
+            json_t *delay =
+                line != NULL ? json_integer(strtol(line + strlen(key), NULL, 10)) : NULL;
+
+            return site_keep(site, json_pack("{so*}", "early_failover", delay));
+        }
+    }
+    return cluster;
+}
+
 /* A directory of 1.3.0 has no record. Its clusters were created with these settings. */
 static json_t *previous_record(struct site *site, const char *scope)
 {
@@ -126,7 +149,7 @@ static json_t *previous_record(struct site *site, const char *scope)
     json_t *record = site_keep(site, json_loads(json_slice(text).data, 0, NULL));
 
     if (!json_is_object(record)) {
-        record = site_basic_dynamic(site, json_object_get(site->clusters, scope));
+        record = site_basic_dynamic(site, with_former_delay(site, scope));
         (void)site_overlay(site, record, site_local_setting(site, scope, NULL, "bootstrap.dcs"));
         /* Patroni has ignored such a list, so a move replaces it as a whole. */
         (void)json_object_del(json_object_get(record, "postgresql"), "pg_hba");

@@ -46,8 +46,10 @@ def test_the_undo_of_a_restart_keeps_the_quorum(agent, host, healthy, restarts):
     if healthy is None:
         agent["proconsul"].get.side_effect = agent["NotReady"]("no leader")
     else:
-        servers = [{"Name": name, "Voter": True, "Healthy": name in healthy} for name in "abc"]
-        agent["proconsul"].get.return_value = {"Servers": servers, "Config": {"NodeName": "a"}}
+        servers = [
+            {"Name": name, "ID": name, "Voter": True, "Healthy": name in healthy} for name in "abc"
+        ]
+        agent["proconsul"].get.return_value = {"Servers": servers, "Config": {"NodeID": "a"}}
     files = {} if host == "client" else {"server.hcl": ""}
     module, connections = mock.Mock(params={"name": host, "files": files}), mock.Mock()
     connections.check.side_effect = agent["Failure"]("c (host-silent)")

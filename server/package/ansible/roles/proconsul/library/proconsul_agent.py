@@ -34,12 +34,10 @@ def check_quorum(module):
         return
     servers = proconsul.get(module, "/v1/operator/autopilot/health")["Servers"]
     voters = [server for server in servers if server["Voter"]]
-    # A host that is being renamed still runs under its old name.
-    own_names = (
-        module.params["name"],
-        proconsul.get(module, "/v1/agent/self")["Config"]["NodeName"],
-    )
-    others = [server for server in voters if server["Name"] not in own_names]
+    # A host that is being renamed is listed under its old name, but keeps its ID.
+    name = module.params["name"]
+    node_id = proconsul.get(module, "/v1/agent/self")["Config"]["NodeID"]
+    others = [server for server in voters if server["Name"] != name and server["ID"] != node_id]
     healthy = [server["Name"] for server in others if server["Healthy"]]
     needed = len(voters) // 2 + 1
     if re.search(r"(?m)^bootstrap_expect = [12]$", module.params["files"].get("server.hcl", "")):

@@ -153,6 +153,25 @@ def test_a_delay_that_is_no_shorter_than_the_long_one_is_named_and_left_out(shop
     assert "not below ttl minus loop_wait" in shop.run("generate") and delay(shop) is None
 
 
+@pytest.mark.parametrize(
+    "before, after, printed", [(15, 19, "19"), (0, 19, "19"), (19, 0, "0"), (15, 15, None)]
+)
+def test_a_delay_that_changes_before_the_first_run_after_1_3_is_printed(
+    shop, before, after, printed
+):
+    """A directory of 1.3.0 has no record of the dynamic configuration."""
+    shop.edit("early_failover = 19", "early_failover = %d" % before)
+    shop.run("generate")
+    checksums = json.loads(shop.read("checksums.json"))
+    del checksums["dynamic-shop.json"]
+    shop.write("checksums.json", json.dumps(checksums))
+    (shop.path / "dynamic-shop.json").unlink()
+
+    shop.edit("early_failover = %d" % before, "early_failover = %d" % after)
+    found = re.search(r"proconsul(?:[.]early_failover)?=(\w+)", shop.run("generate"))
+    assert (found and found[1]) == printed
+
+
 def test_a_postgresql_that_ignores_standby_signal_is_refused(shop):
     shop.edit("fence = true", "fence = true\n  pg_version = 11")
     assert "PostgreSQL 12 or later" in shop.refuse("generate")

@@ -460,9 +460,14 @@ class GuideSite:
     def files(self, host: GuideHost) -> pathlib.Path:
         return self.app.directory / "site" / "hosts" / host.name
 
-    def copy_files(self, host: GuideHost) -> None:
+    def copy_directory(self, host: GuideHost) -> None:
+        """Gives the host a copy of its generated directory, as `files`."""
         shutil.rmtree(host.directory / "files", ignore_errors=True)
         shutil.copytree(self.files(host), host.directory / "files")
+
+    def copy_files(self, host: GuideHost) -> None:
+        """Also installs Patroni's files."""
+        self.copy_directory(host)
         if (complete := self.files(host) / "config-patroni.yml").exists():
             host.write_patroni(complete.read_text())
             install_certificates(self.files(host), host.directory / "etc" / "patroni")

@@ -294,6 +294,35 @@ static void only_a_new_check_takes_its_first_result_at_once(void **state)
     assert_int_equal(close(flaky.listener), 0);
 }
 
+static void the_checks_of_a_crowded_agent_run_at_common_times(void **state)
+{
+    const uint64_t interval_ms = 10000ULL * 3600 * 1000;
+    struct flaky flaky = {.fixture = *state};
+    uv_loop_t *loop = &flaky.fixture->http.loop;
+    char text[64];
+
+    for (int i = 0; i < 100; i++) {
+        (void)snprintf(text, sizeof(text), "{\"Name\":\"c%d\",\"TTL\":\"1h\"}", i);
+        assert_int_equal(register_check(flaky.fixture, text, &(struct errmsg){""}), AGENT_OK);
+    }
+    flaky_open(&flaky);
+    flaky_register(&flaky, "critical");
+    flaky_expect(&flaky, "-", "c");
+    struct agent_check *check = agent_check_find(flaky.fixture->agent, SLICE_LITERAL("flaky"));
+
+    for (int i = 0; i < 5; i++) {
+        const uint64_t began_ms = uv_now(loop);
+
+        agent_check_run_now(check);
+        while (check->deadline.due_ms < began_ms + interval_ms - 25) {
+            (void)uv_run(loop, UV_RUN_NOWAIT);
+        }
+        assert_int_equal(check->deadline.due_ms % 25, 0);
+        assert_true(check->deadline.due_ms <= uv_now(loop) + interval_ms);
+    }
+    assert_int_equal(close(flaky.listener), 0);
+}
+
 static void a_service_that_stays_critical_is_deregistered(void **state)
 {
     struct fixture *fixture = *state;
@@ -414,6 +443,7 @@ int main(int argc, char **argv)
         TEST(checks_keep_their_status_over_a_restart),
         TEST(a_failure_never_improves_a_status),
         TEST(only_a_new_check_takes_its_first_result_at_once),
+        TEST(the_checks_of_a_crowded_agent_run_at_common_times),
         TEST(a_service_that_stays_critical_is_deregistered),
         TEST(maintenance_keeps_its_first_reason),
         TEST(an_alias_can_be_removed_during_its_catalog_read),

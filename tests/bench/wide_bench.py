@@ -64,7 +64,7 @@ class Bench:
     def scaled(self, count):
         return max(1, round(count * self.options.size))
 
-    def in_turn(self, number=0):
+    def rotated(self, number=0):
         """Returns the products in their order for a round. Each run and round has another first
         one, because a product can be slowed by what the one before it has left to do."""
         first = (self.run + number) % len(self.products)
@@ -116,7 +116,7 @@ class Bench:
         walls, cpus = collections.defaultdict(list), collections.defaultdict(list)
         last_responses = {}
         for number in range(-1 if rounds == ROUNDS else 0, rounds):
-            for product in filter(jobs.get, self.in_turn(number)):
+            for product in filter(jobs.get, self.rotated(number)):
                 job = jobs[product]
                 if before:
                     before(product)

@@ -96,7 +96,7 @@ def patroni_running(product, session):
 def wait_rows(bench, store, name, make, floor=None):
     """Times the longest request of each kind during a job, and the job too if it has a floor."""
     walls, cpus, longest = {}, {}, {}
-    for product in bench.in_turn():
+    for product in bench.rotated():
         if not bench.wants(name) or not (job := make(product)):
             continue
         with patroni_running(product, store.sessions[product]) as times:

@@ -310,7 +310,7 @@ static void history_follow(struct store_txn *txn, struct slice key,
 }
 
 /* Returns the size of the key's deepest directory below which a history exists, including its
- * slash, or 0. Most deleted trees are far from any cluster, and need one lookup in all. */
+ * slash, or 0. The keys of a tree share one search, so that history may have been erased since. */
 static size_t directory_with_history(struct store_txn *txn, struct slice key)
 {
     struct key_history_recorder *recorder = recorder_of(txn);
@@ -318,16 +318,17 @@ static size_t directory_with_history(struct store_txn *txn, struct slice key)
 
     if (recorder->unrelated_size > 0 &&
         slice_starts_with(key, slice_from(recorder->unrelated, recorder->unrelated_size))) {
-        return 0;
+        return recorder->parent_size;
     }
     for (size_t size = 1; size <= min_u64(key.size, PRIMARY_KEY_BYTES_MAX); size++) {
         if (key.data[size - 1] != '/') {
             continue;
         }
         if (!store_has_prefix(txn, STORE_KEY_HISTORY, slice_from(key.data, size))) {
-            if (found == 0 && size <= sizeof(recorder->unrelated)) {
+            if (size <= sizeof(recorder->unrelated)) {
                 memcpy(recorder->unrelated, key.data, size);
                 recorder->unrelated_size = size;
+                recorder->parent_size = found;
             }
             break;
         }

@@ -58,8 +58,8 @@ void key_history_erase(struct store_txn *txn, struct slice key);
 struct key_history_recorder {
     struct kv_hook hook;
     const struct journal_entry *origin;
-    char unrelated[64]; /* a top-level directory, with its slash, below which no history exists */
-    size_t unrelated_size;
+    char unrelated[64]; /* a directory, with its slash, below which no history exists */
+    size_t unrelated_size, parent_size;
 };
 /* Starts recording the changes that are made in `txn`, until the caller clears txn->kv_hook.
  * `origin` is borrowed, and is NULL if the command has none. The recorder also erases the history

@@ -214,10 +214,11 @@ def patroni_cycle(run):
 
 
 def switch_over_and_back(run, cluster=2):
-    path = "/kv/service/pg%d/leader" % cluster
+    """Transactions take the locks, because the journal would mute a client with so many."""
+    path = "service/pg%d/leader" % cluster
     for old, new in itertools.permutations((3 * cluster, 3 * cluster + 1)):
-        run.call("DELETE", path)
-        run.call("PUT", "%s?acquire=%s" % (path, run.kept["sessions"][new]), host(new).encode())
+        run.call("DELETE", "/kv/" + path)
+        run.transact([key(path, host(new).encode(), "lock", Session=run.kept["sessions"][new])])
         run.transact([*member_records(run, old, "replica"), *member_records(run, new, "primary")])
 
 

@@ -37,7 +37,7 @@ enum { CONFIG_BACKUP_PATH_BYTES = 1024 };
 /* The settings of the scheduled backups. */
 struct config_backup {
     char directory[CONFIG_BACKUP_PATH_BYTES]; /* empty if backups are disabled */
-    bool by_default; /* The directory is that of the systemd unit. */
+    bool by_default;                          /* The directory is that of the systemd unit. */
     uint32_t interval_ms;
     uint32_t retain;
 };

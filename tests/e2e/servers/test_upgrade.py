@@ -237,11 +237,11 @@ def test_a_rolling_upgrade_with_leader_changes_in_each_mixed_state_loses_no_writ
         assert not any(re.search("rejected an|contradicts", one.log()) for one in cluster.servers)
 
 
-@each_release
-def test_a_leader_of_this_version_raises_a_site_that_is_held_below_its_lowest_level(release):
-    """Until then, the upgraded servers follow the old rules. One of them replays the whole log."""
+def test_a_leader_of_this_version_raises_a_site_that_is_held_below_its_lowest_level():
+    """Until then, the upgraded servers follow the old rules. One of them replays the whole log. No
+    release after 1.3.0 can hold a site at that level."""
     held = {**CALM, "feature_level_max": STORED_LEVEL_MIN}
-    with Site(3, held, binary=release.program()) as cluster:
+    with Site(3, held, binary=program_of("1.3.0")) as cluster:
         old = cluster.wait_leader()
         replaying, empty = cluster.others(old)
         write_history(old, "early")
@@ -262,7 +262,7 @@ def test_a_leader_of_this_version_raises_a_site_that_is_held_below_its_lowest_le
         wait_for("its leadership", lambda: hand_over_to(cluster, replaying))
         wait_for("the rise", lambda: {data_format(one) for one in cluster.servers} == {OLD_LEVEL})
         write_history(old, "late")
-        restart(replaying, release.program())
+        restart(replaying, program_of("1.3.0"))
         wait_identical(cluster.servers)
         assert empty.get_json("/v1/kv/leader?stale")[0]["Session"] == session
 

@@ -3,6 +3,7 @@ release served. See tests/stability/fixtures/README.md."""
 import json
 import pathlib
 import subprocess
+import tarfile
 import time
 
 import pytest
@@ -69,6 +70,28 @@ def expect_names(agent, served):
         assert agent.resolve(name, kind) == records, ADVICE % name
 
 
+def expect_tenures(server, served):
+    """Each of these clusters has a former primary with the tenure 7. The report's time is too early
+    to end the warning, so the tenure in the stored claim must do that."""
+    for prefix in served.get("tenures", []):  # Claims have none below level 11.
+        assert clusters(server)[prefix + "/leader"]["FormerPrimaries"]
+        report = {"tenure": 7, "reason": "lease", "time_ms": 1}
+        server.store(prefix + "/fenced/pg1", json.dumps(report))
+        assert not clusters(server)[prefix + "/leader"]["FormerPrimaries"], ADVICE % "a claim"
+
+
+def expect_sequence(agent, archive):
+    """The agent must continue its sequence, or the servers could still apply a write that failed
+    before the upgrade. The file has the node's ID, the source, and the number of the start."""
+    name = agent.name + "/sequence"
+    with tarfile.open(archive) as files:
+        if name not in files.getnames():  # Releases before 1.4.0 number no writes.
+            return
+        saved = files.extractfile(name).read()
+    present = pathlib.Path(agent.site.dir, name).read_bytes()
+    assert present != saved and present[:32] == saved[:32], ADVICE % name
+
+
 def test_each_release_has_its_fixtures():
     for release in RELEASES:
         path = FIXTURES / release.version / ("site-level-%d.tar.gz" % release.level)
@@ -84,6 +107,8 @@ def test_a_server_starts_from_the_snapshot_and_the_log_of_a_release(site, archiv
     assert "loading the state" in server.log() and "unreadable" not in server.log()
     expect_responses(server, served["server"] | served["unrestored"])
     expect_names(server, served)
+    expect_tenures(server, served)
+    expect_sequence(server, archive)
 
 
 @each_archive
@@ -102,6 +127,7 @@ def test_an_agent_without_servers_has_the_dns_mirror_and_the_services_of_a_relea
     served = start(agent, archive, agent.name)
     wait_for("the start", lambda: agent.request("GET", "/"))
     expect_names(agent, served)
+    expect_sequence(agent, archive)
     for token in served.get("tokens", []):  # Releases before 1.3.0 have saved none.
         assert agent.request("GET", "/v1/agent/self", token=token)[0] == 200, ADVICE % "a token"
 

@@ -34,7 +34,7 @@ def boot_at(site, seconds, hosts):
     for host in hosts:
         host.lose_memory()
         host.reconnect()
-    for program in ("agent", "fence", "patroni"):
+    for program in ("agent", "fence", "patroni", "haproxy"):
         for host in hosts:
             if program in host.programs:
                 site.start_again(host, program)
@@ -83,15 +83,21 @@ def dies_before_election(site):
 def power_cut(site, primary_returns=True):
     # No program may outlive another long enough to notice its end.
     for host in site.hosts:
-        host.programs["agent"].send_signal(signal.SIGSTOP)
+        send_signal(host.pids("agent"), signal.SIGSTOP)
     for host in sorted(site.hosts, key=lambda host: host is not site.old.host):
         site.power_off(host)
     boot_at(site, 10, [host for host in site.hosts if primary_returns or host is not site.old.host])
 
 
+def has_agent(member):
+    """With etcd, only the servers have one."""
+    return "agent" in member.host.programs
+
+
 def finish_shutdown(site):
-    site.old.agent.process.expect_exit(0, 1)
-    site.old.agent.process.wait(90)
+    if has_agent(site.old):
+        site.old.agent.process.expect_exit(0, 1)
+        site.old.agent.process.wait(90)
     site.close_sockets(site.old.host)
     poll(lambda: not site.old.process.alive(), 30)  # Debian's unit then kills Patroni.
     time.sleep(2)  # The network stops last.
@@ -102,7 +108,8 @@ def stop_fence_and_agent(site):
     """The fence's unit stops before the agent's."""
     if site.fenced:
         site.old.fence.stop()
-    site.old.agent.process.terminate()
+    if has_agent(site.old):
+        site.old.agent.process.terminate()
 
 
 def shuts_down(site):
@@ -361,6 +368,8 @@ FENCE = {
 }
 INCIDENTS = ORDINARY | CONTROLS | PATRONI
 INCIDENTS |= {name: incident._replace(needs="fence") for name, incident in FENCE.items()}
+# These concern the agent of a database host. With etcd, that exists only if the host is a server.
+NEED_AGENT = ("standby-agent", "agent-down", "patroni-agent-dead")
 CUTS = [name for name in CONTROLS if "cut" in name.split("-")]
 GROUPS = {
     "ordinary": list(ORDINARY),

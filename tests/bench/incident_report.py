@@ -7,6 +7,7 @@ from harness.topics.site_config import CONSULS
 from incident_faults import GROUPS, INCIDENTS
 
 STALL_S = 1
+SKIPPED = "does not apply"
 # The columns of the summary that add up the worst run of each incident.
 WRONG_RESULTS = {
     "moved": "New primaries",
@@ -15,6 +16,7 @@ WRONG_RESULTS = {
     "stops": "Stops by a fence",
     "failed": "Not recovered",
 }
+MEMORY = {"router": "The application's agent or HAProxy", "server": "The leading server"}
 
 # The pause with Proconsul's `settings` may be `ratio` times that of the `peer`, which is a
 # configuration of Consul, or a release without the fence.
@@ -74,7 +76,10 @@ def table(jobs, results):
     columns, rows, complete = collect(jobs, results)
     totals = [sum(median_pause(row[column]) for row in complete) for column in columns]
     lines = [["incident", *columns]]
-    lines += [[name, *(describe(row[column]) for column in columns)] for name, row in rows.items()]
+    planned = {(job["row"], job["column"]) for job in jobs}
+    for name, row in rows.items():
+        cells = [describe(row[one]) if (name, one) in planned else SKIPPED for one in columns]
+        lines.append([name, *cells])
     lines += [["total of %d" % len(complete), *("%.1f" % total for total in totals)]]
     return as_markdown(lines)
 
@@ -98,9 +103,23 @@ def summary(jobs, results):
     return as_markdown(lines)
 
 
+def memory_table(jobs, results):
+    """Returns the lines of a table with the median memory of each program in each layout."""
+    runs = collections.defaultdict(list)
+    for job, result in zip(jobs, results):
+        runs["%(column)s, %(layout)s" % job].extend([result] if result else [])
+    lines = [["Idle memory (VmRSS), MiB", *MEMORY.values()]]
+    for title, found in runs.items():
+        cells = ["not measured"] * len(MEMORY)
+        if found:
+            cells = ["%.1f" % statistics.median(run[key] for run in found) for key in MEMORY]
+        lines.append([title, *cells])
+    return as_markdown(lines)
+
+
 def contender(job):
     """Returns the name under which TARGETS refers to the job's program and settings, or None."""
-    if job["mode"] != "sync" or job["config"]:
+    if job["mode"] != "sync" or job["config"] or job.get("etcd"):
         return None
     if job["fenced"]:
         return job["settings"]

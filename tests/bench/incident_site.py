@@ -16,6 +16,7 @@ from harness.patroni import require
 from harness.sources import is_proconsul
 from harness.topics import outage_bounds, site_config
 from harness.topics.deployment import Deployment, poll, spawn_thread
+from harness.topics.etcd_site import EtcdDeployment
 from harness.topics.isolation import database_template, launch
 from harness.topics.recent_patroni import recent_patroni
 from incident_writer import NameFollower
@@ -64,14 +65,17 @@ class ObservedSite(Deployment):
         self.events, self.commits, self.floor_commits = [], [], []
         self.fault_time = 0
         self.old, self.standby, self.other = self.databases
+        self.secure(job)
+        for member in self.databases:
+            member.fence.enabled = self.fenced
+
+    def secure(self, job):
         if is_proconsul(job["binary"]):
             site_config.secured_proconsul(self)
         else:
             site_config.secured_consul(self, job["consul"])
             for agent in self.site.agents:
                 agent.extra["leave_on_terminate"] = True  # Consul's default for client agents
-        for member in self.databases:
-            member.fence.enabled = self.fenced
 
     def start(self, on_leader=False):
         """With `on_leader`, the primary's host is the Raft leader, if it is a server."""
@@ -93,13 +97,24 @@ class ObservedSite(Deployment):
             return {"early": True, "delay_ms": 1000 * delay}
         return {}
 
+    def primary_addresses(self):
+        """Returns the addresses to which the application may connect now."""
+        return [host.address for host in self.resolve()]
+
+    def watch_route(self):
+        self.watch("dns", lambda: "+".join(host.name for host in self.resolve()) or "nobody")
+
+    def router(self):
+        """Returns the process that leads the application to the primary."""
+        return self.app.process
+
     def start_application(self):
         """Starts the writer that uses the primary's name, and records that name, the keys and the
         role of each database."""
         NameFollower(self).start()
         self.watch("lock", lambda: self.cluster.key("leader") or "free")
         self.watch("sync", lambda: "+".join(self.cluster.standbys()) or "nobody")
-        self.watch("dns", lambda: "+".join(host.name for host in self.resolve()) or "nobody")
+        self.watch_route()
         for member in self.databases:
             self.watch_role(member)
         require("the application's inserts", self.writing)
@@ -244,6 +259,29 @@ class ObservedSite(Deployment):
         times = [commit.time for commit in self.app_commits(self.fault_time)]
         pairs = itertools.pairwise([self.fault_time, *times, time.monotonic()])
         return sum(end - start for start, end in pairs if end - start > GAP_S)
+
+
+class ObservedEtcdSite(ObservedSite, EtcdDeployment):
+    """The same with etcd, and with HAProxy in place of the primary's name."""
+
+    def secure(self, job):
+        """etcd runs without TLS and users, which could only slow it down."""
+
+    def start(self, on_leader=False):
+        super().start(on_leader)
+        # The keys must be read from a server that outlives the primary and its standby.
+        self.cluster.server = self.other.agent if self.other.agent.is_server else self.servers[0]
+        # A retry would hold the writer on the former primary for seconds after the route has moved.
+        self.start_proxy(retries=0)
+
+    def primary_addresses(self):
+        return ["127.0.0.1"]
+
+    def watch_route(self):
+        self.watch("haproxy", lambda: "+".join(self.routed()) or "nobody")
+
+    def router(self):
+        return self.app.host.programs["haproxy"]
 
 
 def overlap(observations):

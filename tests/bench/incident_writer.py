@@ -25,12 +25,14 @@ OPTIONS = {
 class NameFollower(threading.Thread):
     """Inserts through the primary's name, and appends to the site's commits. Unlike an Inserter, it
     never blocks on a connection. It leaves a server as soon as the name does, and thus adds no
-    timeouts of its own to a pause."""
+    timeouts of its own to a pause. A proxy has only one address, and must end the connection
+    itself."""
 
     def __init__(self, site):
         super().__init__(daemon=True)
         self.site = site
-        self.connection = self.cursor = self.host = None
+        self.members = {member.address: member for member in site.databases}
+        self.connection = self.cursor = self.address = None
         self.number = None  # of the insert in progress
         self.connected_at = 0
 
@@ -39,27 +41,27 @@ class NameFollower(threading.Thread):
             while True:
                 began = time.monotonic()
                 try:
-                    self.step(self.site.resolve())
+                    self.step(self.site.primary_addresses())
                 except (OSError, psycopg2.Error):
                     self.disconnect()
                 time.sleep(max(INTERVAL_S / 10, began + INTERVAL_S - time.monotonic()))
 
-    def step(self, hosts):
+    def step(self, addresses):
         is_late = time.monotonic() - self.connected_at > SYN_S
-        if self.host not in hosts or (is_late and not self.has_peer()):
+        if self.address not in addresses or (is_late and not self.has_peer()):
             self.disconnect()
-        if not hosts:
+        if not addresses:
             return
         if not self.connection:
-            self.host = min(hosts, key=lambda host: host is self.host)
+            self.address = min(addresses, key=lambda address: address == self.address)
             self.connected_at = time.monotonic()
-            self.connection = psycopg2.connect(host=self.host.address, async_=True, **OPTIONS)
+            self.connection = psycopg2.connect(host=self.address, async_=True, **OPTIONS)
         if self.number is None and self.becomes_idle():
             self.number, self.cursor = next(Inserter.numbers), self.connection.cursor()
             self.cursor.execute(INSERT, ("app", self.number))
         if self.number is not None and self.becomes_idle():
-            member, standbys = self.site.members[self.host], self.cursor.fetchone()[1]
-            waited = bool(standbys) and not self.connection.notices
+            address, standbys = self.cursor.fetchone()
+            member, waited = self.members[address], bool(standbys) and not self.connection.notices
             commit = Commit(time.monotonic(), "app", self.number, member, standbys, waited)
             self.site.commits.append(commit)
             self.connection.notices.clear()

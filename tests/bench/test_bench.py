@@ -432,6 +432,42 @@ def test_the_incidents_that_a_file_has_are_not_repeated(monkeypatch, tmp_path):
     assert "does not contain results" in run_program(command).stderr
 
 
+def test_etcd_visibly_skips_the_incidents_of_agents_and_fences(monkeypatch, capsys):
+    options = "--only patroni-agent-dead,fence-down --layouts tutorial,gitlab --settings generated"
+    jobs = incident_jobs(monkeypatch, BINARY, "etcd", *options.split())
+    assert capsys.readouterr().err.count("is skipped for etcd") == 3
+    assert incident_report.table(jobs, [QUIET | {"pause": 7}] * len(jobs))[2:] == [
+        "| patroni-agent-dead tutorial sync | 7.0 | 7.0 |",
+        "| patroni-agent-dead gitlab sync | 7.0 | does not apply |",
+        "| fence-down tutorial sync | 7.0 | does not apply |",
+        "| fence-down gitlab sync | 7.0 | does not apply |",
+        "| total of 1 | 7.0 | 7.0 |",
+    ]
+
+
+def test_stored_runs_of_etcd_need_no_program_and_are_no_release_without_a_fence(
+    monkeypatch, tmp_path
+):
+    options = [BINARY, "etcd", "--only", "power-cut-loss", "--results", str(tmp_path / "runs")]
+    runs = [
+        {"job": job, "result": QUIET | {"pause": 7}} for job in incident_jobs(monkeypatch, *options)
+    ]
+    (tmp_path / "runs").write_text("".join(json.dumps(run) + "\n" for run in runs))
+    environment = os.environ | {"ETCD_BINARY": str(tmp_path / "none")}
+    output = run_program([HERE + "/incidents", *options], env=environment, check=True).stdout
+    assert "| power-cut-loss tutorial sync | 7.0 | 7.0 | 7.0 |" in output
+    assert "No fence" not in output
+
+
+def test_the_idle_memory_is_the_median_of_each_program(monkeypatch):
+    jobs = incident_jobs(monkeypatch, "ours=" + BINARY, "etcd", "--memory", "1") * 3
+    results = [{"router": 8, "server": 20}, None, {"router": 9, "server": 30}, None, None, None]
+    assert incident_report.memory_table(jobs, results)[2:] == [
+        "| ours, generated, tutorial | 8.5 | 25.0 |",
+        "| etcd, generated, tutorial | not measured | not measured |",
+    ]
+
+
 def test_the_needed_delay_follows_the_slowest_member_in_the_longest_cut_that_patroni_survives():
     script = load_script("fence")
     assert script["needed_delay"]([[1, 1.5, 17, 17.5], [1, 17.5]], 9) == 17.5

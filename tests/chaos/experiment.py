@@ -14,12 +14,12 @@ import history
 import schedules
 from balancer_site import BalancerDeployment, BalancerInjector, BalancerObserver
 from changes import LOCAL_CLIENTS, ChangeInjector
-from etcd_site import EtcdDeployment
 from harness.database import EXPECTED, PGBOUNCER, RECOMMENDED, start_dnsmasq, start_pgbouncer
 from harness.patroni import require
 from harness.sources import is_proconsul
 from harness.topics import deployment, site_config
 from harness.topics.deployment import DECLARED, REGISTERED, Deployment, spawn_thread
+from harness.topics.etcd_site import EtcdDeployment
 from injector import NEED_VOLUMES, EtcdInjector, Injector, preload_disk_shim
 from observer import SECOND_NAME, EtcdObserver, Observer
 
@@ -119,7 +119,6 @@ def start_site(job):
     if job["product"] == "etcd":
         name = "127.0.0.1"
         site.start_proxy()
-        require("HAProxy's checks", lambda: len(site.routed()) == 1)
     else:
         name = DECLARED if declared else REGISTERED
         require("the name", lambda: all(site.resolve(name, host) for host in site.agents))

@@ -9,8 +9,8 @@ import struct
 import threading
 import time
 
-from etcd_site import CLIENT_PORT, PEER_PORT
 from harness.network import ip
+from harness.topics.etcd_site import CLIENT_PORT, PEER_PORT
 
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
 HTTPS_PORT = 8501

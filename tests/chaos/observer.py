@@ -16,11 +16,11 @@ import time
 
 import psycopg2
 
-import etcd_site
 import schedules
 from harness import run_program
 from harness.database import EXPECTED, INSERT, TIMEOUTS, Inserter, connect
 from harness.patroni import require
+from harness.topics import etcd_site
 from harness.topics.deployment import PREFIX, dns_query, poll, spawn_thread
 from history import DNS_PERIOD, LISTS, RECONNECTING_WRITER, STATUS_PERIOD, WRITE_PERIOD
 from identities import OWN

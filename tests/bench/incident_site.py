@@ -271,8 +271,7 @@ class ObservedEtcdSite(ObservedSite, EtcdDeployment):
         super().start(on_leader)
         # The keys must be read from a server that outlives the primary and its standby.
         self.cluster.server = self.other.agent if self.other.agent.is_server else self.servers[0]
-        # A retry would hold the writer on the former primary for seconds after the route has moved.
-        self.start_proxy(retries=0)
+        self.start_proxy()
 
     def primary_addresses(self):
         return ["127.0.0.1"]

@@ -13,7 +13,9 @@ CONSUL = os.environ.get("CONSUL_BINARY", "")
 
 @functools.cache
 def is_proconsul(binary: str) -> bool:
-    return b"Proconsul" in subprocess.check_output([binary, "version"])
+    """The program may also be etcd, which fails because it has no such command."""
+    result = subprocess.run([binary, "version"], capture_output=True, check=False)
+    return b"Proconsul" in result.stdout
 
 
 def blocks(page: str) -> dict[str, str]:

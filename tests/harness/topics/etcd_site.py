@@ -5,7 +5,6 @@ import contextlib
 import csv
 import json
 import os
-import shutil
 import socket
 from collections.abc import Iterator
 from typing import Any
@@ -20,7 +19,8 @@ from harness.topics.recent_patroni import unpacked_from_debian_13
 PEER_PORT, CLIENT_PORT, PROXY_PORT = 8300, 2379, 5432
 
 # Patroni's example has `inter 3s fall 3 rise 2`. These checks remove a member within 2 s, like
-# those of `proconsul site create`, and add one within 1 s.
+# those of `proconsul site create`, and add one within 1 s. A retry would keep a client on the former
+# primary for seconds after the route has moved.
 HAPROXY = """
 global
     maxconn 100
@@ -28,7 +28,7 @@ global
     stats socket %(directory)s/haproxy.socket
 defaults
     mode tcp
-    retries %(retries)d
+    retries 0
     timeout client 30m
     timeout server 30m
     timeout connect 2s
@@ -85,11 +85,7 @@ class EtcdDeployment(Deployment):
     cluster_class = EtcdCluster
 
     def __init__(self, job: Job, settings: Config, servers: int) -> None:
-        # A Deployment runs its program's command `version`, which etcd rejects.
-        super().__init__(job | {"binary": shutil.which("true")}, settings, servers)
-        binary = self.install(job["binary"])
-        for agent in self.agents.values():
-            agent.binary = binary
+        super().__init__(job, settings, servers)
         self.added_again: set[Agent] = set()
         for server in self.servers:
             server.client_address, server.ports["http"] = server.address, CLIENT_PORT
@@ -118,10 +114,10 @@ class EtcdDeployment(Deployment):
             self.start_agent(server)
         require("the servers", lambda: self.servers_are_healthy(None))
 
-    def start_proxy(self, retries: int = 2) -> None:
+    def start_proxy(self) -> None:
         """Starts HAProxy on the application's host, and waits until it has found the primary."""
         app = self.app.host
-        text = HAPROXY % {"directory": app.directory, "port": PROXY_PORT, "retries": retries}
+        text = HAPROXY % {"directory": app.directory, "port": PROXY_PORT}
         for member in self.databases:
             text += "    server %s %s:5432 check port 8008\n" % (member.name, member.address)
         command = ["haproxy", "-db", "-f", app.write("haproxy.cfg", text)]

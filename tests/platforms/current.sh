@@ -5,7 +5,8 @@
 #   current.sh all COMMAND...        runs a command for which they replace the installed ones
 #   current.sh pgbouncer COMMAND...  the same for PgBouncer only
 # With `pgbouncer`, a test can still upgrade from the installed Patroni to the current one, which is
-# in PATRONI_PATH. Nothing is installed. Remove build/current-releases to get newer releases.
+# in PATRONI_PATH. If the caller sets that variable, its Patroni counts as the current one.
+# Nothing is installed. Remove build/current-releases to get newer releases.
 set -eu
 
 sources=$(cd "$(dirname "$0")/../.." && pwd)
@@ -16,6 +17,7 @@ postgresql_major=18
 debian=/usr/local/lib/proconsul-current
 modules=usr/lib/python3/dist-packages
 libraries=usr/lib/$(/usr/bin/gcc -print-multiarch)
+patroni=${PATRONI_PATH:-$releases/debian/$modules}/patroni
 
 fail() {
     echo "current.sh: $*" >&2
@@ -70,7 +72,7 @@ pgbouncer_version() {
 }
 
 database_versions() {
-    echo "Patroni $(module_version patroni)"
+    sed -n "s/^__version__ = '\(.*\)'/Patroni \1/p" "$patroni/version.py"
     echo "python3-consul $(module_version py_consul)"
     echo "PostgreSQL $(conda_version postgresql/$postgresql_major postgresql)"
 }
@@ -105,6 +107,7 @@ replace() {
 run() {
     mkdir -p $debian
     replace $debian "$releases/debian"
+    replace $debian/$modules/patroni "$patroni"
     replace /usr/sbin/pgbouncer "$releases/pgbouncer"
     PROCONSUL_RELEASES=$(pgbouncer_version)
     if [ "$1" = all ]; then

@@ -117,6 +117,8 @@ def test_add_and_remove_hosts(site):
         site.remove(application)
         site.app.run(guide("deploy", "revoke", NAME="server-4"), token="")  # It never started.
         wait_for("four nodes", lambda: len(site.app.api("/v1/catalog/nodes")) == 4, 60)
+        dismiss = "proconsul operator patroni dismiss -lost-member patroni db-14"
+        wait_for("the dismissal", lambda: site.app.attempt(dismiss).returncode == 0, 120)
 
 
 @pytest.mark.parametrize("line", [0, 1], ids=["force-leave", "remove-peer"])

@@ -76,6 +76,7 @@ def test_cmake_refuses_an_untested_lmdb(tmp_path, version):
 @pytest.mark.release
 def test_the_readme_builds_the_program(tmp_path):
     script = blocks("../README.md")["build"].replace("build/plain", str(tmp_path))
-    done = run_program(["nice", "sh", "-ec", script], cwd=ROOT, timeout=3000)
+    # The build yields to all other tests, so only CTest's limit for the whole run applies.
+    done = run_program(["nice", "sh", "-ec", script], cwd=ROOT, timeout=None)
     assert done.returncode == 0, done
     assert "Proconsul" in run_program([tmp_path / "proconsul", "version"], check=True).stdout

@@ -19,8 +19,8 @@ from harness.topics.recent_patroni import unpacked_from_debian_13
 PEER_PORT, CLIENT_PORT, PROXY_PORT = 8300, 2379, 5432
 
 # Patroni's example has `inter 3s fall 3 rise 2`. These checks remove a member within 2 s, like
-# those of `proconsul site create`, and add one within 1 s. A retry would keep a client on the former
-# primary for seconds after the route has moved.
+# those of `proconsul site create`, and add one within 1 s. A retry would keep a client on the
+# former primary for seconds after the route has moved.
 HAPROXY = """
 global
     maxconn 100

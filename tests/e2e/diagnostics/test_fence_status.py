@@ -79,6 +79,7 @@ def test_only_doctor_warns_of_a_cluster_that_never_asked_for_a_fence(server):
     remove(primary, replica)
 
 
+@pytest.mark.system  # The default tests install no browser.
 def test_lasting_faults_are_warnings_everywhere(server):
     scopes = ("fenced", "no-record", "other-owner", "partial", "silent")
     members = {scope: synchronous(server, scope) for scope in scopes}

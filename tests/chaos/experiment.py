@@ -40,6 +40,13 @@ def is_fenced(job):
     return job["patroni"] == "recommended" or schedule["settings"]["failsafe_mode"]
 
 
+def permits_early_failover(job):
+    """An upgrade begins with 1.3.0, which permits none in quorum mode or for Patroni 3."""
+    settings = job["schedule"]["settings"]
+    is_excluded = settings["replication"] == "quorum" or settings["installed_patroni"]
+    return not (is_excluded and schedules.has(job["schedule"], "upgrade"))
+
+
 def patroni_settings(job):
     settings = job["schedule"]["settings"]
     modes = {"async": False, "sync": True, "strict": True, "quorum": "quorum"}
@@ -110,7 +117,7 @@ def start_site(job):
         max(site.databases, key=lambda one: (one.agent is leader) == settings["primary_on_leader"])
     )
     if is_fenced(job):
-        site.cluster.wait_fenced(early="proconsul" in site.settings)
+        site.cluster.wait_fenced(early="proconsul" in site.settings and permits_early_failover(job))
     if site.second:
         if job["product"] != "etcd":  # Its database has the first cluster's system identifier.
             site.servers[0].store("service/second/clone-dismissed", "")

@@ -221,14 +221,13 @@ static void helper_start(struct backup *backup)
                                      .timeout_ms =
                                          max_u64(settings->interval_ms, BACKUP_TIMEOUT_MS_MIN),
                                      .output_bytes_max = 2 * ERRMSG_BYTES_MAX};
-    bool built = helper_add_number(args, settings->retain);
+    bool built = args != NULL;
 
-    if (archive->fd >= 0 && !archive->lacks_space) {
-        built = built && helper_add_number(args, archive->time_ms) &&
-                helper_add_number(args, archive->index);
-    }
     if (archive->fd >= 0) {
-        built = built && helper_add_number(args, archive->reserve_bytes) &&
+        built = built && helper_add_number(args, settings->retain) &&
+                helper_add_number(args, archive->time_ms) &&
+                helper_add_number(args, archive->index) &&
+                helper_add_number(args, archive->reserve_bytes) &&
                 helper_add_number(args, backup->awaited_bytes);
     }
     backup->reported = false;
@@ -323,6 +322,7 @@ static void archive_start(struct backup *backup, uint64_t wall_ms)
 {
     struct consensus *consensus = backup->options.consensus;
     struct backup_archive *archive = &backup->archive;
+    struct consensus_stats stats;
 
     if (consensus_lag_ms(consensus) > BACKUP_LAG_MS_MAX ||
         !consensus_configuration(consensus, &archive->configuration)) {
@@ -334,6 +334,9 @@ static void archive_start(struct backup *backup, uint64_t wall_ms)
     archive->store = consensus_store(consensus);
     archive->acl_restrictions = acl_restrictions(&backup->options.config->acl);
     archive->time_ms = wall_ms;
+    /* The helper needs an index even if there is no space for the archive. */
+    consensus_stats(consensus, &stats);
+    archive->index = stats.applied_index;
     archive->bytes = consensus_snapshot_bytes(consensus);
     backup_put_servers(&archive->servers, consensus);
     random_bytes(&backup->spread, sizeof(backup->spread));

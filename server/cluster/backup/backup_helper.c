@@ -43,7 +43,7 @@ struct helper {
     bool leaves_margin;     /* BACKUP_HELPER_MARGIN was given. */
     uint64_t awaited_bytes; /* No backup is removed for space until this much is free. */
     size_t fitting;         /* If it is not 0, there is space for only this many backups. */
-    uint64_t index; /* the Raft index of the backup to store, or UINT64_MAX if there is none */
+    uint64_t index;         /* the Raft index of the next backup, or UINT64_MAX for a listing */
     struct errmsg err;
 };
 
@@ -351,11 +351,13 @@ static void helper_print_awaited(const struct helper *helper)
     }
 }
 
-/* `added` is NULL if there is no archive to store, and `frees` selects the third form of the
- * command. Returns the exit status. */
-static int helper_run(struct helper *helper, struct backup_file *added, bool frees)
+/* `added` is NULL for a listing. Returns the exit status. */
+static int helper_run(struct helper *helper, struct backup_file *added)
 {
     struct backup_file newest = {0};
+    struct stat input;
+    const bool frees = added != NULL && fstat(STDIN_FILENO, &input) == 0 && S_ISDIR(input.st_mode);
+    const bool stores = added != NULL && !frees;
 
     if ((mkdir(helper->directory, 0700) != 0 && errno != EEXIST) || chdir(helper->directory) != 0) {
         (void)printf("cannot use %s: %s\n", helper->directory, strerror(errno));
@@ -366,12 +368,12 @@ static int helper_run(struct helper *helper, struct backup_file *added, bool fre
     int rc = helper_prune(helper, &newest);
 
     if ((frees && helper_free_space(helper, file_bytes(&newest), false) != 0) ||
-        (added != NULL && helper_store(helper, added) != 0)) {
+        (stores && helper_store(helper, added) != 0)) {
         (void)puts(helper->err.text);
         helper_print_awaited(helper);
         return 1;
     }
-    if (added != NULL) {
+    if (stores) {
         newest = *added;
         helper->awaited_bytes = 0;
         rc = helper_prune(helper, &newest);
@@ -395,7 +397,7 @@ static bool number_parse(const char *text, uint64_t *out)
 
 int backup_helper_main(int argc, char **argv)
 {
-    struct helper helper = {0};
+    struct helper helper = {.retain = SIZE_MAX};
     struct backup_file added = {.index = UINT64_MAX};
 
     if (argc > 0 && strcmp(argv[0], BACKUP_HELPER_MARGIN) == 0) {
@@ -403,24 +405,23 @@ int backup_helper_main(int argc, char **argv)
         argc--;
         argv++;
     }
-    if ((argc == 5 || argc == 7) && number_parse(argv[argc - 1], &helper.awaited_bytes)) {
+    if (argc == 7 && number_parse(argv[argc - 1], &helper.awaited_bytes)) {
         argc--;
     }
-    const bool stores = argc == 6 && number_parse(argv[3], &added.time_ms) &&
-                        number_parse(argv[4], &added.index) &&
-                        number_parse(argv[5], &helper.reserve_bytes);
-    const bool frees = argc == 4 && number_parse(argv[3], &helper.reserve_bytes);
+    const bool adds = argc == 6 && number_parse(argv[2], &helper.retain) && helper.retain > 0 &&
+                      number_parse(argv[3], &added.time_ms) &&
+                      number_parse(argv[4], &added.index) &&
+                      number_parse(argv[5], &helper.reserve_bytes);
 
     /* The process ends with the server, and a core dump would contain tokens. */
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     (void)prctl(PR_SET_DUMPABLE, 0);
     (void)prctl(PR_SET_NAME, "proconsul-backup");
-    if ((stores || frees || argc == 3) && number_parse(argv[2], &helper.retain) &&
-        helper.retain > 0) {
+    if (adds || argc == 2) {
         helper.directory = argv[0];
         helper.owner = argv[1];
         helper.index = added.index;
-        return helper_run(&helper, stores ? &added : NULL, frees);
+        return helper_run(&helper, adds ? &added : NULL);
     }
     (void)puts(BACKUP_HELPER_OPTION " is an internal option that only a server can use");
     return 1;

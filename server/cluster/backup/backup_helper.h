@@ -3,18 +3,21 @@
 
 /* The helper process that does all work in the backup directory. A server starts it as
  *
- *     proconsul --backup-helper DIRECTORY OWNER RETAIN
+ *     proconsul --backup-helper DIRECTORY OWNER
  *     proconsul --backup-helper DIRECTORY OWNER RETAIN TIME_MS INDEX RESERVE_BYTES [AWAITED_BYTES]
- *     proconsul --backup-helper DIRECTORY OWNER RETAIN RESERVE_BYTES [AWAITED_BYTES]
  *
  * A backup is named TIME-OWNER-INDEX.snap. OWNER identifies the server and its cluster, and the
- * helper touches no file of another owner. Each form keeps only the newest RETAIN backups.
+ * helper touches no file of another owner.
  *
- * The second form stores the archive on its standard input as a new backup. It leaves RESERVE_BYTES
- * free if the directory is on the same file system as that archive. The third form is for a server
- * that lacks the space to write an archive. Its standard input is data_dir, and it frees
- * RESERVE_BYTES there. Both remove as few of the oldest backups as necessary, and none unless the
- * new backup then fits. The third form expects that backup to be as large as the newest one.
+ * The first form only lists the backups. It removes none, because only the server's current INDEX
+ * shows whether the site has been reverted, and thus which backups are the oldest.
+ *
+ * The second form keeps only the newest RETAIN backups, and stores the archive on its standard
+ * input as a new one. It leaves RESERVE_BYTES free if the directory is on the same file system as
+ * that archive. A server that lacks the space to write an archive passes data_dir as the standard
+ * input instead. The helper then frees RESERVE_BYTES there, and expects the new backup to be as
+ * large as the newest one. In both cases it removes as few of the oldest backups as necessary, and
+ * none unless the new backup then fits.
  *
  * BACKUP_HELPER_MARGIN may precede DIRECTORY. The helper then also leaves a margin free on another
  * file system. A directory that the operator has not chosen may share one with a database.

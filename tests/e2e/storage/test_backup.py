@@ -314,22 +314,30 @@ def test_backups_on_the_data_volume_leave_the_reserve(tmp_path):
         ("frees", 4, None),
     ],
 )
-def test_as_few_backups_as_necessary_are_removed_and_only_if_that_helps(form, missing_mib, removed):
+@pytest.mark.parametrize("reverted", [0, 3], ids=["", "three are from before a revert"])
+def test_as_few_backups_as_necessary_are_removed_and_only_if_that_helps(
+    form, missing_mib, removed, reverted
+):
     cluster = scheduled("")
     with cluster.cleanup:
         directory = pathlib.Path(SmallDisk(cluster.servers[0], "", 16).path)
-        own = {index: "20200101T000000Z-a-1-%d.snap" % index for index in range(1, 8)}
+        own = {
+            day: "2020010%dT000000Z-a-1-%d.snap" % (day, day + 100 * (day <= reverted))
+            for day in range(1, 8)
+        }
         for name in [*own.values(), "20100101T000000Z-b-1-1.snap", "archive"]:
             (directory / name).write_bytes(bytes(1 << 20))
         os.link(directory / own[2], directory / "kept")
         before = set(os.listdir(directory))
         # The new backup takes 1 MiB.
         reserve = shutil.disk_usage(directory).free + int((missing_mib - 1.5) * 2**20)
-        numbers = [5000, 8, reserve] if form == "stores" else [reserve]
-        command = [BINARY, "--backup-helper", directory, "a-1", "48", *map(str, numbers)]
-        with open(directory / "archive", "rb") as archive:
-            result = run_program(command, stdin=archive)
-        assert before - set(os.listdir(directory)) == {own[index] for index in removed or []}
+        command = [BINARY, "--backup-helper", directory, "a-1", "48", "5000", "8", str(reserve)]
+        source = os.open(directory / "archive" if form == "stores" else directory, os.O_RDONLY)
+        try:
+            result = run_program(command, stdin=source)
+        finally:
+            os.close(source)
+        assert before - set(os.listdir(directory)) == {own[day] for day in removed or []}
         assert result.returncode == (removed is None)
         assert (FEWER in result.stdout) == (removed is not None)
 
@@ -419,3 +427,25 @@ def test_a_reverted_site_keeps_its_new_backups(tmp_path):
         wait_backups(server, 5)
         server.stop()
         assert len(set(backups(tmp_path, server)) - earlier) >= 4
+
+
+@pytest.mark.deep
+def test_a_reverted_site_that_restarts_with_a_lower_retain_keeps_its_new_backups(tmp_path):
+    with Site(1) as site:
+        server = site.servers[0]
+        copy = reverts.copy_disk(server)
+        for _ in range(200):
+            server.store("key", "value")
+        site.extra["backup"] = {"directory": str(tmp_path), "interval": "1s", "retain": 48}
+        server.reload()
+        wait_backups(server, 2)
+        reverts.revert_disk(server, copy)
+        earlier = set(backups(tmp_path, server))
+        server.start()
+        wait_backups(server, 3)
+        server.stop()
+        later = set(backups(tmp_path, server)) - earlier
+        site.extra["backup"] |= {"interval": "1h", "retain": 2}
+        server.start()
+        wait_for("the listing", lambda: status(server)["Last"])
+        assert set(backups(tmp_path, server)) >= later

@@ -117,7 +117,12 @@ def recording(history):
             role for role in history["roles"] if role[1] in history["databases"]
         ),
         "stepped": bool(server_steps(history)),
-        "strict": history["schedule"]["settings"]["replication"] == "strict",
+        "strict": history["schedule"]["settings"]["replication"] in ("strict", "quorum"),
+        "waits": [
+            event["start"]
+            for event in history["events"]
+            if event["hosts"] == [event["standbys"]] and any(faults_of(history, event))
+        ],
         "faults": [
             (event["start"], event["end"], fault, event["hosts"] + event.get("peers", []))
             for event in history["events"]

@@ -95,6 +95,7 @@ struct explain_outage {
     bool lasts;            /* There is no writable primary yet. */
     bool superseded;       /* The holder reported another stop before any sign that it served. */
     bool without_servers;  /* All servers were down after alive_ms. */
+    bool offline;          /* Patroni has demoted the old primary without giving up the lock. */
     bool fenced;           /* Its fence has stopped the old primary. */
     bool clock_jumped;     /* These times are by different clocks, and give no length. */
     bool rebooted;         /* The host went down, and returned before its lock expired. */

@@ -234,6 +234,7 @@ static uint64_t find_statement(const struct subject *old, struct explain_outage 
             keep_first(&outage->symptom, &sign);
             keep_earliest(&outage->stopped_ms, sign.kind == SIGN_STOPPED ? sign.ms : 0);
             keep_earliest(&renewed_ms, sign.renewed_ms);
+            outage->offline |= clue->kind == JOURNAL_HOLDER_DEMOTED;
         }
     }
     if (explain_moves_lock(end) && end->cause != JOURNAL_EARLY_FAILOVER) {
@@ -291,7 +292,14 @@ static void find_beginning(const struct subject *old, struct explain_outage *out
     const struct journal_entry *end = &old->found->entry, *election = &old->found->election;
     uint64_t lived_ms = find_statement(old, outage);
     const uint64_t served_ms = max_u64(outage->alive_ms, old->found->promoted_ms);
-    const uint64_t earliest_ms = find_silence(old, max_u64(lived_ms, served_ms), outage);
+    /* A Patroni that has demoted its primary for lack of contact renews its session before it can
+     * report that. A renewal soon after a silence is then no sign of life. */
+    const uint64_t doubt_ms = outage->offline ? min_u64(RETRY_MS, lived_ms) : 0;
+    const uint64_t earliest_ms = find_silence(old, max_u64(lived_ms - doubt_ms, served_ms), outage);
+
+    if (doubt_ms != 0) {
+        keep_earliest(&lived_ms, earliest_ms);
+    }
 
     /* A fence ends the lock once the host has been silent for the delay, and synchronous commits
      * have failed since. It may be late if it had to wait for the servers, or has restarted. */

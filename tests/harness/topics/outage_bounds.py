@@ -2,8 +2,10 @@
 saw. Wherever the primary has stopped or changed, the writers' gap must lie within the reported
 bounds, and the cause must name an injected fault or be "unknown".
 
-There is one exception. In strict mode, a writable primary commits nothing until a standby has
-connected. The outage is over by then, so the gap counts only up to the promotion.
+The bounds do not cover commits that wait for a standby. In strict mode and in quorum mode, a new
+primary may commit nothing until a standby has connected, so the gap counts only up to the
+promotion. If a gap begins with a fault of the synchronous standby, the upper bound need only cover
+it from the first change.
 
 After a step of a server's clock, an incident's time may no longer say which gap it is about.
 The whole run is then compared as one episode.
@@ -13,7 +15,8 @@ A recording is a JSON object. Its times are seconds since `began`, which is a Un
 gaps       the start and the end of each time in which no member has committed
 changes    the times at which a PostgreSQL has become a primary, or has ceased to be one
 stepped    present and true if the clock of a server was set
-strict     present and true if the cluster has synchronous_mode_strict
+strict     present and true if the cluster is in strict mode or in quorum mode
+waits      if present, the times at which a fault of the synchronous standby has begun
 faults     the start, the end, the key in CAUSES and the hosts of each fault
 journal    the entries of the journal
 incidents  the incidents that `explain` has made of them"""
@@ -94,6 +97,14 @@ def episodes(recording: Recording) -> Iterator[tuple[float, float, float, list[A
         yield run[0][0], max(one[1] for one in run), seconds, [one[2] for one in run if one[2]]
 
 
+def waited_seconds(recording: Recording, start: float, end: float) -> float:
+    """Returns for how long an episode's commits waited for a standby before the primary stopped."""
+    if not any(abs(time - start) <= SHORTEST_GAP for time in recording.get("waits", [])):
+        return 0
+    changes: list[float] = [one for one in recording["changes"] if start <= one <= end]
+    return min(changes, default=start) - start
+
+
 def possible_causes(recording: Recording, start: float, end: float, node: str) -> set[str]:
     return {"unknown"}.union(
         *(
@@ -109,7 +120,8 @@ def violations(recording: Recording) -> Iterator[str]:
         period = "from %.1f to %.1f s" % (start, end)
         least = sum(one.get("MinSeconds", 0) for one in incidents)
         most = sum(one.get("MaxSeconds", math.inf) for one in incidents)
-        if not least - TOLERANCE <= seconds <= most + TOLERANCE:
+        waited = waited_seconds(recording, start, end)
+        if not least - TOLERANCE <= seconds <= most + waited + TOLERANCE:
             text = "%s, commits stopped for %.1f s, but explain reports %.1f to %.1f s"
             yield text % (period, seconds, least, most)
         for one in incidents if seconds else ():

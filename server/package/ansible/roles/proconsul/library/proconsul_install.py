@@ -14,7 +14,10 @@ def main() -> None:
         if package.installed_version() != version and system.record(
             "installed: proconsul " + version
         ):
-            system.apt_install("--allow-downgrades", package.copy)
+            # A host's settings can make apt keep an installed version, and still succeed.
+            system.apt_install("--allow-downgrades", "-o", "APT::Get::Upgrade=true", package.copy)
+            if package.installed_version() != version:
+                raise Failure("apt-get did not install proconsul " + version)
     except (Failure, OSError) as error:
         module.fail_json(msg=str(error))
     module.exit_json(**system.result())

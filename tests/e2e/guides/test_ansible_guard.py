@@ -182,7 +182,8 @@ def test_a_site_whose_servers_are_down_is_guarded_and_repaired(site):
 
     (site.path / "local/all.hcl").write_text('log_level = "debug"\n')
     before = tree(victim.directory / "etc/patroni")
-    assert "reject the tokens in 0-config-patroni.yml" in site.play(AGENT_AND_PATRONI, fails=True)
+    # The fence has Patroni's token too, and gets its file first.
+    assert "reject the tokens in fence-patroni.conf" in site.play(AGENT_AND_PATRONI, fails=True)
     assert tree(victim.directory / "etc/patroni") == before
     site.wait_servers()
     assert "debug" in (site.app.config_dir / "user-1-all.hcl").read_text()

@@ -97,6 +97,8 @@ def faults_of(history, event):
         yield kind
     elif kind in (*contact.MACHINE_KINDS, *HOST_CHANGES) or (kind, program) == ("kill", "host"):
         yield "host"
+        if event.get("clean"):  # The shutdown stops Patroni, which gives up the lock.
+            yield "patroni"
     elif program == "host":
         yield "pause"
     elif kind not in ("reload", "maintenance", "clock") and program in outage_bounds.CAUSES:

@@ -105,12 +105,13 @@ def waited_seconds(recording: Recording, start: float, end: float) -> float:
     return min(changes, default=start) - start
 
 
-def possible_causes(recording: Recording, start: float, end: float, node: str) -> set[str]:
+def possible_causes(recording: Recording, start: float, end: float, own: set[str]) -> set[str]:
+    """`own` has the member and its node, which differ behind a load balancer."""
     return {"unknown"}.union(
         *(
             CAUSES[kind]
             for first, last, kind, hosts in recording["faults"]
-            if first <= end and start <= last + AFTERMATH and (kind == "servers" or node in hosts)
+            if first <= end and start <= last + AFTERMATH and (kind == "servers" or own & {*hosts})
         )
     )
 
@@ -125,5 +126,7 @@ def violations(recording: Recording) -> Iterator[str]:
             text = "%s, commits stopped for %.1f s, but explain reports %.1f to %.1f s"
             yield text % (period, seconds, least, most)
         for one in incidents if seconds else ():
-            if one["Cause"] not in possible_causes(recording, start, end, one["Node"]):
+            if one["Cause"] not in possible_causes(
+                recording, start, end, {one["From"], one["Node"]}
+            ):
                 yield "%s, explain gives the wrong cause %s" % (period, one["Cause"])

@@ -182,7 +182,9 @@ def repair_from_alert(site, reader):
     """A crash also raises the alert for a failover, whose page must do as well as the first."""
     reader = Reader(site, "primary-stopped", "failover")
     reader.confirm()
-    assert "was published as the primary" in reader.commands[0].output
+    # The last step is the earliest certain sign of the new primary, which depends on the timing.
+    last_step = "published as the primary|reported that it was the leader|passed its health check"
+    assert re.search(last_step, reader.commands[0].output)
     repair_crashed_primary(site, reader)
 
 

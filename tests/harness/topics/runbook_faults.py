@@ -648,7 +648,8 @@ def copy_promoted(site: RunbookSite) -> None:
     site.run("db-13", "systemctl stop patroni")
     promote = """cp -a patroni standby; rm standby/patroni.dynamic.json standby/standby.signal
         echo 'host all all all md5' >standby/pg_hba.conf
-        pg_ctl start -D standby -t 300 -l log -o "-p 5434 --hba-file=$PWD/standby/pg_hba.conf"
+        pg_ctl start -D standby -t 300 -l log -o "-p 5434 --hba-file=$PWD/standby/pg_hba.conf" ||
+            { cat log; exit 1; }
         """
     as_postgres(site, "db-13", promote)
     site.run("db-13", "systemctl start patroni; systemctl enable --now patroni@standby")

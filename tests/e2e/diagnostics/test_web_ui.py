@@ -471,5 +471,5 @@ def test_six_visible_windows_all_stay_current(server):
         for window in page.window_handles:
             page.switch_to.window(window)
             page.sees("billing", ".clusters")
-            page.sees("The site is healthy")
+            page.sees("were audited at")
             assert page.execute_script(longest) < 10000

@@ -409,7 +409,8 @@ def test_fifty_clusters_are_one_sortable_table_with_the_problems_first(server):
         in_view = "return document.querySelector(arguments[0]).getBoundingClientRect().bottom < 768"
         for part in ".servers", "strong.critical", first:
             wait_for(part + " in view", lambda: page.execute_script(in_view, part), 60)
-        assert page.execute_script("return document.body.scrollHeight") < 3000
+        page.sees("were audited at")  # The audit adds a finding for each cluster.
+        assert page.execute_script("return document.body.scrollHeight") < 3300
         page.picture("fifty")
         for column, name in ("Replicas", "shop7"), ("Cluster", "shop0"), ("Cluster", "shop49"):
             # A click at a position could miss, because new findings move the table.

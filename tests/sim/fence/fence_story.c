@@ -404,6 +404,9 @@ static void view_is_outdated(int primary)
 {
     const bool frozen = chance(50);
 
+    if (world.members[primary].timeline != world.store.timeline) {
+        return; /* Another member has begun a later timeline, so Patroni would not take the lock. */
+    }
     for (int i = 0; i < world.count; i++) {
         world.members[i].patroni.abstain_ms = world.now_ms + world.ttl_ms;
     }

@@ -292,7 +292,9 @@ void check_end_of_lock(int member)
     } else if (world.members[holder].postgres == POSTGRES_PRIMARY && must_be_fenced(holder)) {
         if (world.members[member].process.fence.self != name_of(member)) {
             count_limit(LIMIT_COPIED_NAME, member);
-        } else {
+        } else if (!within(world.members[holder].history.paused_ms, LATE_MS)) {
+            /* A request from the time of a pause can arrive after the machine has resumed. The
+             * successor's hook must then prevent the overlap, which has a check of its own. */
             fail("db%d ends the lock before the primary has stopped", member + 1);
         }
     }

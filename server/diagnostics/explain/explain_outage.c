@@ -24,20 +24,7 @@ struct subject {
     const struct explain_case *found;
     const struct journal_entry *lock; /* an entry that has its session's name and node */
     struct slice member, scope, service;
-    bool shares_node; /* Other members use its node too, as behind a load balancer. */
 };
-
-static void subject_set_lock(struct subject *subject, const struct journal_entry *lock)
-{
-    const struct explain_case *found = subject->found;
-
-    subject->lock = lock;
-    subject->shares_node = false;
-    for (const struct clue *clue = found->clues; clue < found->clues + found->clue_count; clue++) {
-        subject->shares_node |= slice_equal_nocase(clue->node, lock->text[JOURNAL_NODE]) &&
-                                !explain_is_of_member(clue, lock);
-    }
-}
 
 /* --- what an entry shows --- */
 
@@ -143,6 +130,18 @@ static struct sign sign_of_node(const struct clue *clue)
     return sign;
 }
 
+/* Behind a load balancer, several members register on one node. The entry of a registration does
+ * not name the instance, but the entry of its new check does, and follows at once. */
+static bool registers_other_member(const struct subject *subject, const struct clue *clue)
+{
+    const struct clue *next = clue + 1;
+
+    return clue->kind == JOURNAL_SERVICE_REGISTERED &&
+           next < subject->found->clues + subject->found->clue_count &&
+           next->time_ms == clue->time_ms && slice_equal_nocase(next->node, clue->node) &&
+           !explain_is_of_member(next, subject->lock);
+}
+
 static struct sign sign_of(const struct subject *subject, const struct clue *clue)
 {
     const struct explain_case *found = subject->found;
@@ -155,7 +154,7 @@ static struct sign sign_of(const struct subject *subject, const struct clue *clu
         return sign_at(SIGN_FENCED, min_u64(clue->since_ms, clue->time_ms),
                        "was stopped by its fence");
     }
-    if (!explain_is_of_member(clue, subject->lock)) {
+    if (!explain_is_of_member(clue, subject->lock) || registers_other_member(subject, clue)) {
         return (struct sign){0};
     }
     if (clue->of_cluster && journal_is_of_holder(clue->kind)) {
@@ -170,9 +169,6 @@ static struct sign sign_of(const struct subject *subject, const struct clue *clu
     }
     if (clue->service.size == 0) {
         return sign_of_node(clue);
-    }
-    if (clue->as_replica && subject->shares_node) {
-        return (struct sign){0}; /* The entry of a registration does not name the instance. */
     }
     if ((slice_equal_nocase(clue->service, subject->service) ||
          slice_equal_nocase(clue->service, found->tied_service)) &&
@@ -511,11 +507,10 @@ struct explain_outage explain_outage(const struct explain_case *found)
      * it starts and finds the lock of its former session. */
     const bool retaken =
         same && end->kind == JOURNAL_LOCK_RELEASED && next->time_ms <= end->time_ms + RETRY_MS;
-    struct subject old = {.found = found};
+    struct subject old = {.found = found, .lock = end};
     struct buffer service = {0};
     struct explain_outage outage = {0};
 
-    subject_set_lock(&old, end);
     old.member = explain_member(end, &old.scope);
     patroni_service_name(&service, old.scope);
     old.service = buffer_slice(&service);
@@ -528,7 +523,7 @@ struct explain_outage explain_outage(const struct explain_case *found)
     outage.unready_ms = max_u64(noticed_ms(end), next->time_ms);
     outage.lasts = keeps || next->id == 0;
     if (keeps || next->id != 0) {
-        subject_set_lock(&successor, keeps ? end : next);
+        successor.lock = keeps ? end : next;
         find_end(&successor, same, &outage);
         find_name(found, &outage);
     }

@@ -267,6 +267,10 @@ void check_stop(int member, enum patroni_fence_end reason)
     if (host->postgres < POSTGRES_PROMOTING || history->rival_ms > history->hook_ended_ms) {
         return;
     }
+    /* A fence that has frozen just after its decision carries it out when the reason has passed. */
+    if (host->process.fence.stepped_ms > host->process.fence.ending_ms + SERVERS_MS) {
+        return;
+    }
     if (reason == PATRONI_FENCE_END_LEASE) {
         check_end_of_lease(member);
     } else if (reason != PATRONI_FENCE_END_ABANDONED) {

@@ -636,8 +636,8 @@ def copy_promoted(site: RunbookSite) -> None:
         "consul": {"token": token, "checks": []},
         "restapi": {"listen": address + ":8009"},
         "postgresql": {
-            "listen": "127.0.0.1,%s:5434" % address,
-            "connect_address": address + ":5434",
+            "listen": "127.0.0.1,%s:5435" % address,
+            "connect_address": address + ":5435",
             "data_dir": "/var/lib/postgresql/standby",
             "bin_dir": pg_bin(),
             "pgpass": "/var/lib/postgresql/standby.pgpass",
@@ -648,7 +648,7 @@ def copy_promoted(site: RunbookSite) -> None:
     site.run("db-13", "systemctl stop patroni")
     promote = """cp -a patroni standby; rm standby/patroni.dynamic.json standby/standby.signal
         echo 'host all all all md5' >standby/pg_hba.conf
-        pg_ctl start -D standby -t 300 -l log -o "-p 5434 --hba-file=$PWD/standby/pg_hba.conf" ||
+        pg_ctl start -D standby -t 300 -l log -o "-p 5435 --hba-file=$PWD/standby/pg_hba.conf" ||
             { cat log; exit 1; }
         """
     as_postgres(site, "db-13", promote)
